@@ -4,7 +4,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=writ/v1");
     let files = ["config", "edge", "federation", "console", "agents", "admin", "lake", "cluster"]
         .map(|f| format!("writ/v1/{f}.proto"));
-    let descriptors = protox::compile(files, ["."])?;
+    let mut compiler = protox::Compiler::new(["."])?;
+    compiler.include_source_info(true).include_imports(true).open_files(files)?;
+    let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
+    let descriptors = compiler.file_descriptor_set();
     // Keep secrets out of `Debug` output. `src/passwords.rs` has the redacting implementations.
     let secret = [".writ.v1.PasswordKeys", ".writ.v1.MockSalts"];
     tonic_prost_build::configure()

@@ -24,6 +24,7 @@ mod local_settings;
 mod membership;
 mod monitoring;
 mod notifications;
+pub mod operations;
 pub mod pki;
 mod ports;
 mod push;

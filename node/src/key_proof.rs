@@ -59,6 +59,20 @@ pub fn verify(
     keys: &[TokenKey],
     now: Timestamp,
 ) -> Result<(), TokenError> {
+    if verified_subject(proof, purpose, keys, now)? == *principal {
+        Ok(())
+    } else {
+        Err(TokenError::Signature)
+    }
+}
+
+/// Like [`verify`], but accepts any principal and returns it.
+pub fn verified_subject(
+    proof: &str,
+    purpose: ProofPurpose,
+    keys: &[TokenKey],
+    now: Timestamp,
+) -> Result<PrincipalId, TokenError> {
     if proof.len() > TOKEN_BYTES_MAX {
         return Err(TokenError::Malformed);
     }
@@ -72,7 +86,7 @@ pub fn verify(
     let key = DecodingKey::from_ed_der(&key.ed25519_public);
     let claims = jsonwebtoken::decode::<ProofClaims>(proof, &key, &rules);
     let claims = claims.map_err(|_| TokenError::Signature)?.claims;
-    if claims.proves != purpose || claims.sub != *principal {
+    if claims.proves != purpose {
         return Err(TokenError::Signature);
     }
     let age = now.seconds().saturating_sub(claims.iat);
@@ -82,7 +96,7 @@ pub fn verify(
     if age < -CLOCK_SKEW_SECONDS_MAX {
         return Err(TokenError::NotYet);
     }
-    Ok(())
+    Ok(claims.sub)
 }
 
 #[cfg(test)]

@@ -25,3 +25,6 @@ pub mod otlp {
 
 /// The largest gRPC message either side accepts, in bytes.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The encoded `FileDescriptorSet` of [`v1`], with its comments.
+pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

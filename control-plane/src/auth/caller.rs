@@ -25,6 +25,7 @@ pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bo
 }
 
 /// A caller that has been authenticated by a token for the control plane.
+#[derive(Clone)]
 pub(crate) struct Caller {
     token: VerifiedToken,
     /// The id of the key that signed the token.
@@ -33,7 +34,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Verifies the bearer token of a request. It must be a token for the control plane.
-    pub(crate) fn of(
+    pub(super) fn of(
         metadata: &MetadataMap,
         state: &ControlState,
         leader: &LeaderHandle,
@@ -50,7 +51,7 @@ impl Caller {
 
     /// Like [`Self::of`], but also accepts a delegation's token, which is for edges. C6: an edge
     /// could replay it, so the call must reveal nothing that the edge does not know.
-    pub(crate) fn including_delegated(
+    pub(super) fn including_delegated(
         metadata: &MetadataMap,
         state: &ControlState,
         leader: &LeaderHandle,

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use tonic::metadata::MetadataMap;
-use writ_model::config::TokenKey;
 use writ_model::{PrincipalId, Timestamp};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
@@ -44,38 +43,19 @@ pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError>
     Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
 }
 
-/// Returns true if the request carries a valid [`node_proof`].
-pub(crate) fn invites_node(
-    metadata: &MetadataMap,
-    keys: &ControlPlaneKeys,
-    now: Timestamp,
-) -> bool {
-    proves(metadata, ProofPurpose::NodeInvitation, keys, now)
-}
-
-/// Returns the keys that verify proofs from a control plane machine. C6: the previous key gets no
-/// overlap here, because every member has the current one.
-pub(crate) fn machine_keys(keys: &ControlPlaneKeys) -> [TokenKey; 1] {
-    [keys.get().current.token.token_key()]
-}
-
-fn proves(
+/// Returns the principal that the request's proof names, if the proof is valid for `purpose`. C6: the previous key
+/// gets no overlap here, because every member has the current one.
+pub(super) fn verify(
     metadata: &MetadataMap,
     purpose: ProofPurpose,
     keys: &ControlPlaneKeys,
     now: Timestamp,
-) -> bool {
-    let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
-    let keys = machine_keys(keys);
-    let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
-    bearer(metadata).is_ok_and(is_proof)
-}
-
-/// Returns true if the request carries a valid [`backup_proof`].
-pub(crate) fn makes_backup(
-    metadata: &MetadataMap,
-    keys: &ControlPlaneKeys,
-    now: Timestamp,
-) -> bool {
-    proves(metadata, ProofPurpose::Backup, keys, now)
+) -> Option<PrincipalId> {
+    key_proof::verified_subject(
+        bearer(metadata).ok()?,
+        purpose,
+        &[keys.get().current.token.token_key()],
+        now,
+    )
+    .ok()
 }

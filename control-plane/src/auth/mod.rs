@@ -1,4 +1,162 @@
-//! Authenticates callers.
+//! Authenticates and authorizes each call as the table of operations says. Handlers only read the result.
 
 pub(crate) mod caller;
 pub(crate) mod machine_proofs;
+pub(crate) mod nodes;
+
+use std::sync::Arc;
+
+use rustls_pki_types::CertificateDer;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Status};
+use writ_control_core::{GROUP_ADMINS, NodeKind};
+use writ_model::PrincipalId;
+
+use crate::auth::caller::{Caller, has_scim_token, is_member};
+use crate::auth::nodes::CallingNode;
+use crate::leader::LeaderHandle;
+use crate::operations::{Credential, Operation, SizeLimit};
+use crate::pki::ca::CertificateSubject;
+use crate::pki::keys::ControlPlaneKeys;
+
+/// The credentials that came with a request.
+pub(crate) struct PresentedCredentials {
+    pub(crate) metadata: MetadataMap,
+    pub(crate) certificate: Option<CertificateDer<'static>>,
+}
+
+/// The verified sender of a request. A handler finds it among the request's extensions.
+#[derive(Clone)]
+pub(crate) enum RequestSender {
+    Anonymous,
+    Principal(Box<Caller>),
+    /// Somebody on a control plane machine, whose proof names this principal.
+    Machine(PrincipalId),
+    IdentityProvider,
+    Node(Box<CallingNode>),
+    ControlNode,
+}
+
+/// Returns the principal that sent `request`. Fails if the table admits other senders than the handler expects.
+pub(crate) fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
+    match request.extensions().get() {
+        Some(RequestSender::Principal(caller)) => Ok(Caller::clone(caller)),
+        _ => Err(Status::unauthenticated("this call requires a principal's token")),
+    }
+}
+
+/// Like [`caller`], for an edge or a lake.
+pub(crate) fn node<T>(request: &Request<T>) -> Result<CallingNode, Status> {
+    match request.extensions().get() {
+        Some(RequestSender::Node(node)) => Ok(CallingNode::clone(node)),
+        _ => Err(Status::unauthenticated("this call requires a node certificate")),
+    }
+}
+
+/// Checks credentials against this node's state.
+#[derive(Clone)]
+pub(crate) struct Authenticator {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+}
+
+impl Authenticator {
+    /// Verifies that the sender has the kind of credential that `operation` needs.
+    pub(crate) fn authenticate(
+        &self,
+        operation: &Operation,
+        presented: &PresentedCredentials,
+    ) -> Result<RequestSender, Status> {
+        let (state, metadata, certificate) =
+            (self.leader.state(), &presented.metadata, presented.certificate.as_ref());
+        let principal = |caller| RequestSender::Principal(Box::new(caller));
+        let token = || Caller::of(metadata, &state, &self.leader).map(principal);
+        let machine = |purpose| {
+            machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now())
+                .map(RequestSender::Machine)
+        };
+        match operation.credential {
+            Credential::Public | Credential::InMessage => Ok(RequestSender::Anonymous),
+            Credential::Token => token(),
+            Credential::TokenOrDelegation => Caller::including_delegated(metadata, &state, &self.leader).map(principal),
+            Credential::ScimToken if has_scim_token(metadata, &state) => Ok(RequestSender::IdentityProvider),
+            Credential::ScimToken => Err(Status::unauthenticated("the SCIM token is missing or not valid")),
+            Credential::Machine(purpose) => machine(purpose).ok_or_else(|| {
+                Status::permission_denied("this call gives access to all keys; run `writ cluster backup` or `writ cluster invite` on a machine of the control plane")
+            }),
+            Credential::TokenOrMachine(purpose) => machine(purpose).map_or_else(token, Ok),
+            Credential::Node => Ok(RequestSender::Node(Box::new(CallingNode::of(certificate, &state)?))),
+            Credential::Edge => match CallingNode::of(certificate, &state)? {
+                edge if edge.enrolled.kind == NodeKind::Edge => Ok(RequestSender::Node(Box::new(edge))),
+                CallingNode { name, .. } => Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call"))),
+            },
+            Credential::ControlNode => match certificate.and_then(CertificateSubject::of) {
+                Some(CertificateSubject::ControlPlane(_)) => Ok(RequestSender::ControlNode),
+                _ => Err(Status::permission_denied("only control plane nodes may make this call")),
+            },
+        }
+    }
+
+    /// Also checks a principal's groups. The log records a refused change.
+    pub(crate) async fn authorize(
+        &self,
+        operation: &Operation,
+        presented: &PresentedCredentials,
+    ) -> Result<RequestSender, Status> {
+        let sender = self.authenticate(operation, presented);
+        if let (Err(refusal), Credential::ScimToken) = (&sender, operation.credential) {
+            self.leader.note_outside_refusal("provision".to_owned(), refusal.message()).await;
+        }
+        if let (Ok(RequestSender::Principal(caller)), Some(groups)) = (&sender, operation.groups)
+            && let Err(refusal) = is_member(&self.leader.state(), caller.id(), groups)
+        {
+            if operation.routes.iter().all(|route| route.verb != "GET") {
+                self.leader
+                    .note_refused(
+                        caller.id(),
+                        words(operation.method),
+                        refusal.message().to_owned(),
+                    )
+                    .await;
+            }
+            return Err(refusal);
+        }
+        sender
+    }
+
+    /// Returns the size limit for a request whose body is still unread. `sender` is the result of [`Self::authenticate`].
+    /// A follower refuses nobody, because it may not yet know a principal that the leader knows.
+    pub(crate) fn size_limit(
+        &self,
+        operation: &Operation,
+        sender: Result<RequestSender, Status>,
+    ) -> Result<SizeLimit, Status> {
+        use RequestSender as S;
+        match sender {
+            Ok(S::Principal(caller))
+                if self.leader.state().is_member(caller.id(), &[GROUP_ADMINS]) =>
+            {
+                Ok(operation.size)
+            }
+            Ok(S::Machine(_) | S::IdentityProvider | S::Node(_) | S::ControlNode) => {
+                Ok(operation.size)
+            }
+            // Otherwise an expired token would be reported as a message that is too large.
+            Err(refusal)
+                if operation.credential == Credential::Token
+                    && self.leader.standing().borrow().leads() =>
+            {
+                Err(refusal)
+            }
+            Ok(S::Principal(_) | S::Anonymous) | Err(_) => Ok(SizeLimit::Small),
+        }
+    }
+}
+
+/// Turns `RotateKeys` into `rotate keys`.
+fn words(method: &str) -> String {
+    let spaced = method
+        .chars()
+        .flat_map(|c| c.is_uppercase().then_some(' ').into_iter().chain(c.to_lowercase()));
+    spaced.skip(1).collect()
+}

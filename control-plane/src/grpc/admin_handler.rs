@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use writ_control_core::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
 use writ_model::DurationMs;
 use writ_proto::v1;
 
@@ -23,9 +22,6 @@ use crate::local_settings::LocalSettings;
 use crate::notifications::Notifier;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
-
-pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
-pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
 
 /// The implementation of `AdminService`.
 pub(crate) struct AdminHandler {

@@ -1,9 +1,7 @@
-//! The gRPC service for users and their tools. A bearer token authenticates the caller. Reads are
-//! authorized here, and commands by the state machine.
+//! The gRPC service for users and their tools. The table of operations says who may call each method.
 
 use std::sync::Arc;
 
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
@@ -14,34 +12,17 @@ use writ_model::{ApprovalId, DatabaseName, EventSeq, PrincipalId, database_refer
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
-use crate::auth::caller::{Caller, bearer, is_member};
-use crate::auth::machine_proofs::makes_backup;
-use crate::convert;
+use crate::auth::caller::bearer;
 use crate::convert::{id, status, wire_logins};
 use crate::federation::LoginProgress;
-use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, READERS, submit_reply, unknown};
+use crate::grpc::admin_handler::{AdminHandler, submit_reply, unknown};
 use crate::grpc::approvals::is_listed_for;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::visibility::without_place;
 use crate::grpc::watch_streams::WatchStream;
 use crate::grpc::{federation, watch_streams};
-
-impl AdminHandler {
-    fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
-        Caller::of(metadata, &self.leader.state(), &self.leader)
-    }
-
-    /// Like `caller`, for the few read-only calls that also accept a delegation's token.
-    fn caller_or_agent(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
-        Caller::including_delegated(metadata, &self.leader.state(), &self.leader)
-    }
-
-    fn member(&self, metadata: &MetadataMap, groups: &[&str]) -> Result<Caller, Status> {
-        let caller = self.caller(metadata)?;
-        is_member(&self.leader.state(), caller.id(), groups)?;
-        Ok(caller)
-    }
-}
+use crate::operations::{APPROVAL_READERS, READERS};
+use crate::{auth, convert};
 
 #[tonic::async_trait]
 impl AdminService for AdminHandler {
@@ -49,7 +30,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Command>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let seal = |id: &PrincipalId, salt, keys: &_| {
             let sealed = self.keys.get().vault.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
@@ -82,7 +63,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ApplyRequest>,
     ) -> Result<Response<v1::ApplyReply>, Status> {
-        let caller = self.member(request.metadata(), &[GROUP_ADMINS])?;
+        let caller = auth::caller(&request)?;
         self.apply_changes(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -90,7 +71,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
-        let caller = self.caller_or_agent(request.metadata())?;
+        let caller = auth::caller(&request)?;
         Ok(Response::new(v1::WhoAmIReply {
             principal: Some((&caller.actor().principal).into()),
             on_behalf_of: caller.actor().chain_ids().map(ToString::to_string).collect(),
@@ -102,7 +83,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::IssueTokenRequest>,
     ) -> Result<Response<v1::IssueTokenReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.issue(&caller, request.get_ref()).await.map(Response::new)
     }
 
@@ -110,7 +91,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListTokensReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let tokens = self.given_tokens(caller.id());
         Ok(Response::new(v1::ListTokensReply { tokens }))
     }
@@ -119,7 +100,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::StartDelegationRequest>,
     ) -> Result<Response<v1::StartDelegationReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.delegate(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -127,15 +108,14 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListDelegationsReply>, Status> {
-        Ok(Response::new(self.delegations(&self.caller_or_agent(request.metadata())?)))
+        Ok(Response::new(self.delegations(&auth::caller(&request)?)))
     }
 
     async fn invite(
         &self,
         request: Request<v1::InviteRequest>,
     ) -> Result<Response<v1::InviteReply>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.invite_person(&metadata, request).await.map(Response::new)
+        self.invite_person(request).await.map(Response::new)
     }
 
     async fn use_invitation(
@@ -193,15 +173,14 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ChangeTrustRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.apply_trust_change(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_trusts(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListTrustsReply>, Status> {
-        self.member(request.metadata(), &READERS)?;
         let (state, at) = (self.leader.state(), self.leader.log_time());
         Ok(Response::new(federation::list_trusts(&state.credentials.federation, at)))
     }
@@ -228,7 +207,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ConsoleLink>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.console_link(&caller, bearer(request.metadata())?).map(Response::new)
     }
 
@@ -243,7 +222,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::AddChannelRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.set_channel(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -251,15 +230,14 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ChannelRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.delete_channel(&caller, &request.get_ref().name).await.map(Response::new)
     }
 
     async fn list_channels(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListChannelsReply>, Status> {
-        self.member(request.metadata(), &READERS)?;
         Ok(Response::new(self.channels()))
     }
 
@@ -267,7 +245,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ChannelRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        let caller = self.member(request.metadata(), &[GROUP_ADMINS])?;
+        let caller = auth::caller(&request)?;
         self.send_test(&caller, &request.get_ref().name).await.map(Response::new)
     }
 
@@ -275,7 +253,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::FindEdgesRequest>,
     ) -> Result<Response<v1::FindEdgesReply>, Status> {
-        let caller = self.caller_or_agent(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let (state, name) = (self.leader.state(), &request.get_ref().database);
         let visible = self.visible.databases(&state, &caller, self.leader.now());
         let database = database_reference::resolve(name, visible, |it| (&it.environment, &it.name));
@@ -288,7 +266,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::IssueJoinTokenRequest>,
     ) -> Result<Response<v1::IssueJoinTokenReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.new_join_token(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -296,7 +274,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         Ok(Response::new(self.approvals(&caller, request.into_inner())))
     }
 
@@ -304,7 +282,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ShowApprovalRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.approval(&caller, &request.get_ref().id).map(Response::new)
     }
 
@@ -312,7 +290,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::RequestAccessRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.ask_for_access(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -320,7 +298,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::RequestDeploymentRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.ask_to_deploy(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -328,7 +306,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::RunDeploymentRequest>,
     ) -> Result<Response<v1::RunDeploymentReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.advance_deployment(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -336,7 +314,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ObserveServiceRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.ask_to_observe(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -346,7 +324,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<Self::WatchApprovalsStream>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let id = caller.id().clone();
         // Checked on every change, because permissions can be revoked while the stream is open.
         let visible = move |state: &ControlState, approval: &Approval| {
@@ -363,7 +341,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<Self::ListEventsStream>, Status> {
-        let caller = self.member(request.metadata(), &READERS)?;
+        let caller = auth::caller(&request)?;
         let reader = caller.id().clone();
         let reading = self.readers.begin(&reader)?;
         let right = self.right(caller, &READERS);
@@ -382,9 +360,8 @@ impl AdminService for AdminHandler {
 
     async fn list_edges(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListEdgesReply>, Status> {
-        self.member(request.metadata(), &APPROVAL_READERS)?;
         let state = self.leader.state();
         let edges = self.fleet.list(&state);
         Ok(Response::new(v1::ListEdgesReply { edges, epoch: state.epoch.0 }))
@@ -394,7 +371,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.sessions(&caller, &request.get_ref().edge).await.map(Response::new)
     }
 
@@ -402,7 +379,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::KillSessionRequest>,
     ) -> Result<Response<v1::KillSessionReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         self.kill(&caller, request.into_inner()).await.map(Response::new)
     }
 
@@ -410,7 +387,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListDatabasesReply>, Status> {
-        let caller = self.caller_or_agent(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let state = self.leader.state();
         let seen = self.visible.databases(&state, &caller, self.leader.now());
         Ok(Response::new(v1::ListDatabasesReply { databases: seen }))
@@ -420,7 +397,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListEnvironmentsReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = auth::caller(&request)?;
         let state = self.leader.state();
         let all = state.is_member(caller.id(), &APPROVAL_READERS);
         let databases = match all {
@@ -443,9 +420,8 @@ impl AdminService for AdminHandler {
 
     async fn list_identities(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
-        self.member(request.metadata(), &READERS)?;
         let state = self.leader.state();
         let principals = state.principals.values().map(Into::into).collect();
         Ok(Response::new(v1::ListIdentitiesReply {
@@ -458,7 +434,6 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ListPasswordsRequest>,
     ) -> Result<Response<v1::ListPasswordsReply>, Status> {
-        self.member(request.metadata(), &READERS)?;
         let id: PrincipalId = id("id", &request.into_inner().id)?;
         let state = self.leader.state();
         if !state.principals.contains_key(&id) {
@@ -481,7 +456,6 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::ShowClassificationRequest>,
     ) -> Result<Response<v1::DatabaseClassification>, Status> {
-        self.member(request.metadata(), &APPROVAL_READERS)?;
         let name: DatabaseName = id("database", &request.into_inner().database)?;
         let state = self.leader.state();
         let (key, _) = state.find_database(&name).map_err(|refusal| status(&refusal.into()))?;
@@ -496,18 +470,16 @@ impl AdminService for AdminHandler {
 
     async fn show_policies(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::PolicySet>, Status> {
-        self.member(request.metadata(), &READERS)?;
         let files = self.leader.state().policies.iter().map(Into::into).collect();
         Ok(Response::new(v1::PolicySet { files }))
     }
 
     async fn list_rules(
         &self,
-        request: Request<v1::Empty>,
+        _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListRulesReply>, Status> {
-        self.member(request.metadata(), &APPROVAL_READERS)?;
         self.visible.rules(&self.leader.state()).map(Response::new)
     }
 
@@ -515,22 +487,13 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
-        self.member(request.metadata(), &READERS)?;
         let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
         Ok(Response::new(self.status(is_led)))
     }
 
     type BackupStream = WatchStream<v1::StoredEvents>;
 
-    async fn backup(
-        &self,
-        request: Request<v1::Empty>,
-    ) -> Result<Response<Self::BackupStream>, Status> {
-        if !makes_backup(request.metadata(), &self.keys, self.leader.now()) {
-            return Err(Status::permission_denied(
-                "a backup contains all keys and must be made on the control plane's machine, with `writ cluster backup`",
-            ));
-        }
+    async fn backup(&self, _: Request<v1::Empty>) -> Result<Response<Self::BackupStream>, Status> {
         let end = self.leader.state().last;
         tracing::info!(%end, "reading the event log for a backup");
         let store = Arc::clone(&self.store);

@@ -10,7 +10,8 @@ use writ_proto::v1;
 use crate::auth::caller::Caller;
 use crate::convert::{id, model, some, status, texts};
 use crate::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
-use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, READERS, unknown};
+use crate::grpc::admin_handler::{AdminHandler, unknown};
+use crate::operations::{APPROVAL_READERS, READERS};
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
 /// approver, the requester, involved in the request, or a user of its template.

@@ -6,15 +6,12 @@ use std::sync::Arc;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-use writ_control_core::{ActorName, Command, Event, EventHash, GROUP_ADMINS, cluster, fleet};
+use writ_control_core::{ActorName, Command, Event, EventHash, cluster, fleet};
 use writ_model::DurationMs;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_server::ClusterService;
 
-use crate::auth::caller::Caller;
-use crate::auth::machine_proofs::invites_node;
 use crate::convert::{invalid, status};
 use crate::federation::node_admission::NodeAdmission;
 use crate::ids::IdGenerator;
@@ -25,7 +22,7 @@ use crate::raft::Types;
 use crate::raft::cluster_view::{ReplicationProgress, progress};
 use crate::raft::member_identity::MemberIdentity;
 use crate::rotation::{KeyRotator, RotationError};
-use crate::{backup, raft};
+use crate::{auth, backup, raft};
 
 /// Default lifetime of a node's invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -74,20 +71,6 @@ impl ClusterHandler {
             RaftError::APIError(error) => Status::failed_precondition(error.to_string()),
             RaftError::Fatal(error) => Status::unavailable(error.to_string()),
         })
-    }
-
-    /// Returns the caller if it is an administrator. Otherwise records the refusal of `command` in
-    /// the log.
-    async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
-        let state = self.leader.state();
-        let caller = Caller::of(metadata, &state, &self.leader)?;
-        if state.is_member(caller.id(), &[GROUP_ADMINS]) {
-            return Ok(caller);
-        }
-        let reason =
-            format!("{} may not do this; it requires membership in {GROUP_ADMINS}", caller.id());
-        self.leader.note_refused(caller.id(), command.to_owned(), reason.clone()).await;
-        Err(Status::permission_denied(reason))
     }
 
     /// Refuses to remove voter `id` unless a majority of the remaining voters answers.
@@ -145,11 +128,6 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::InviteNodeRequest>,
     ) -> Result<Response<v1::InviteNodeReply>, Status> {
-        if !invites_node(request.metadata(), &self.keys, self.leader.now()) {
-            return Err(Status::permission_denied(
-                "a new node receives all keys and must be invited on a machine of the control plane, with `writ cluster invite`",
-            ));
-        }
         let v1::InviteNodeRequest { valid_ms } = request.into_inner();
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
         let join_token = self.keys.secret("writ-join", &self.ids);
@@ -237,9 +215,6 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        if !invites_node(request.metadata(), &self.keys, self.leader.now()) {
-            self.administrator(request.metadata(), "promote node").await?;
-        }
         let id = request.into_inner().id;
         if !self.known(id)? {
             // An unresponsive voter could stall the whole cluster.
@@ -254,7 +229,7 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        let caller = self.administrator(request.metadata(), "remove node").await?;
+        let caller = auth::caller(&request)?;
         let id = request.into_inner().id;
         if id == self.own.id {
             return Err(Status::failed_precondition(format!(
@@ -285,7 +260,7 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::Empty>, Status> {
-        let caller = self.administrator(request.metadata(), "finalize upgrade").await?;
+        let caller = auth::caller(&request)?;
         let command = Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade);
         self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
         Ok(Response::new(v1::Empty {}))
@@ -295,7 +270,7 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::RotateKeysRequest>,
     ) -> Result<Response<v1::KeyStatus>, Status> {
-        let caller = self.administrator(request.metadata(), "rotate keys").await?;
+        let caller = auth::caller(&request)?;
         let v1::RotateKeysRequest { overlap_ms, force } = request.into_inner();
         let overlap = overlap_ms.map(DurationMs);
         Ok(Response::new(self.rotator.rotate(caller.name(), overlap, force).await?))
@@ -305,7 +280,7 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::KeyStatus>, Status> {
-        let caller = self.administrator(request.metadata(), "retire keys").await?;
+        let caller = auth::caller(&request)?;
         Ok(Response::new(self.rotator.retire(caller.name()).await?))
     }
 
@@ -313,7 +288,6 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        self.administrator(request.metadata(), "transfer lead").await?;
         let id = request.into_inner().id;
         if !self.known(id)? {
             return Err(Status::failed_precondition(format!(

@@ -9,14 +9,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
-use writ_control_core::{
-    ActorName, Command, EventHash, FleetNode, NodeKind, approvals, fleet, host_names,
-};
+use writ_control_core::{ActorName, Command, EventHash, FleetNode, approvals, fleet, host_names};
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
-use writ_node::peer;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_server::EdgeService;
 
+use crate::auth::nodes::CallingNode;
 use crate::convert::{id, invalid, status};
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices};
@@ -30,7 +28,7 @@ use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
 use crate::pki::keys::{ControlPlaneKeys, KeySet};
 use crate::push::{ConfigPublisher, frames};
 use crate::raft::RaftStore;
-use crate::{convert, convert_approvals, grpc};
+use crate::{auth, convert, convert_approvals, grpc};
 
 /// The implementation of `EdgeService`.
 pub(crate) struct EdgeHandler {
@@ -50,19 +48,6 @@ fn shown<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
     request.extensions().get::<OriginalClient>()?.certificate.as_ref()
 }
 
-/// Returns the subject of the request's client certificate and the SHA-256 of its public key.
-fn certified<T>(request: &Request<T>) -> Result<(CertificateSubject, EventHash), Status> {
-    let certificate = shown(request).ok_or_else(|| {
-        Status::unauthenticated(
-            "this call requires a node certificate; enrol with a join token first",
-        )
-    })?;
-    let subject = CertificateSubject::of(certificate);
-    let subject = subject
-        .ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
-    Ok((subject, EventHash(peer::key_digest(certificate).map_err(invalid)?)))
-}
-
 fn certificate_error(error: &CaError) -> Status {
     match error {
         CaError::Request(_) => invalid(error),
@@ -71,30 +56,12 @@ fn certificate_error(error: &CaError) -> Status {
 }
 
 impl EdgeHandler {
-    /// Authenticates the calling node by its certificate, and checks that it is still enrolled.
-    fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, FleetNode), Status> {
-        let (subject, key) = certified(request)?;
-        let CertificateSubject::Node(kind, name) = subject else {
-            return Err(Status::unauthenticated(
-                "the certificate does not belong to an edge or a lake",
-            ));
-        };
-        let state = self.leader.state();
-        match state.nodes.get(&name) {
-            // C6: an unexpired certificate is not enough once the name has been bound to another
-            // key.
-            Some(node) if node.kind == kind && node.is_held_by(&key) => Ok((name, node.clone())),
-            _ => Err(not_enrolled(&state, &name, &key)),
-        }
-    }
-
     /// Starts a node's subscription. Its messages are sent as [`frames`].
     pub(crate) fn subscribed(
         &self,
         request: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<http::Response<Body>, Status> {
-        let (name, node) = self.node(&request)?;
-        let (_, key) = certified(&request)?;
+        let CallingNode { name, key, enrolled: node } = auth::node(&request)?;
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
@@ -112,18 +79,6 @@ impl EdgeHandler {
         Ok(frames::response(stream))
     }
 
-    /// Authenticates the caller as an enrolled edge. Only edges may learn about databases and their
-    /// users.
-    fn edge<T>(&self, request: &Request<T>) -> Result<EdgeId, Status> {
-        let (name, node) = self.node(request)?;
-        match node.kind {
-            NodeKind::Edge => Ok(name),
-            NodeKind::Lake => Err(Status::permission_denied(format!(
-                "{name} is a lake, but only edges may make this call"
-            ))),
-        }
-    }
-
     /// Authenticates a renewal request by the node's certificate or, if that has expired, by its
     /// key.
     fn renewing(
@@ -133,7 +88,8 @@ impl EdgeHandler {
         let v1::RenewRequest { csr_pem, name } = request.get_ref();
         let read = || SigningRequest::read(csr_pem).map_err(|e| certificate_error(&e));
         if shown(request).is_some() || name.is_empty() {
-            let (name, node) = self.node(request)?;
+            let CallingNode { name, enrolled: node, .. } =
+                CallingNode::of(shown(request), &self.leader.state())?;
             return Ok((name, node, read()?));
         }
         let name: EdgeId = id("name", name)?;
@@ -276,7 +232,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ReportClassificationRequest>,
     ) -> Result<Response<v1::ReportClassificationReply>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         let command = convert::report_classification(request.into_inner())?;
         let epoch = self.submit(name, command).await?.epoch.0;
         Ok(Response::new(v1::ReportClassificationReply { epoch }))
@@ -286,7 +242,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ApprovalRequest>,
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         let wire = request.into_inner();
         let (change, place, places_after) =
             (wire.change_id.clone(), wire.position, wire.following_statements);
@@ -326,7 +282,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::WatchApprovalRequest>,
     ) -> Result<Response<Self::WatchApprovalStream>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         let v1::WatchApprovalRequest { id, idempotency_key: key } = request.into_inner();
         let id = self.own_approval(&name, &id, &key)?;
         let place = watch_streams::WaiterKey { edge: name, key, id };
@@ -337,7 +293,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::UseGrantRequest>,
     ) -> Result<Response<v1::UseGrantReply>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         // E5: the digest covers the basis of the grant, so the current epoch does not matter.
         let using = request.into_inner();
         let v1::UseGrantRequest { id, binding_digest, epoch: _, idempotency_key: key, end_is_told } =
@@ -362,7 +318,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::CancelApprovalRequest>,
     ) -> Result<Response<v1::CancelApprovalReply>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         let v1::CancelApprovalRequest { id, reason, idempotency_key: key } = request.into_inner();
         let id = self.own_approval(&name, &id, &key)?;
         self.submit(
@@ -377,7 +333,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::FinishApprovalRequest>,
     ) -> Result<Response<v1::FinishApprovalReply>, Status> {
-        let name = self.edge(&request)?;
+        let name = auth::node(&request)?.name;
         let v1::FinishApprovalRequest { id, idempotency_key: key } = request.into_inner();
         let one = (!id.is_empty()).then(|| self.own_approval(&name, &id, &key));
         let command = Command::Approvals(approvals::ApprovalCommand::FinishApproval {
@@ -392,7 +348,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ReportDeploymentRequest>,
     ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
-        let (name, id) = (self.edge(&request)?, convert::id("id", &request.get_ref().id)?);
+        let (name, id) = (auth::node(&request)?.name, convert::id("id", &request.get_ref().id)?);
         let report =
             serde_json::from_str(&request.get_ref().report_json).map_err(convert::invalid)?;
         let command = approvals::deployments::DeploymentCommand::Report(report);
@@ -404,7 +360,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::SuspendTemplateRequest>,
     ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
-        let (name, id) = (self.edge(&request)?, id("id", &request.get_ref().id)?);
+        let (name, id) = (auth::node(&request)?.name, id("id", &request.get_ref().id)?);
         self.submit(name, approvals::ApprovalCommand::SuspendTemplate { id }.into()).await?;
         Ok(Response::new(v1::SuspendTemplateReply {}))
     }
@@ -413,7 +369,7 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::FindApprovalsRequest>,
     ) -> Result<Response<v1::FindApprovalsReply>, Status> {
-        let (edge, state) = (self.edge(&request)?, self.leader.state());
+        let (edge, state) = (auth::node(&request)?.name, self.leader.state());
         let approvals = grpc::approvals::of_session(&state, &edge, request.get_ref());
         Ok(Response::new(v1::FindApprovalsReply { approvals }))
     }

@@ -30,6 +30,7 @@ use writ_node::idempotent_retry::{
 };
 
 use crate::ids::{IdGenerator, REQUEST, RequestDigest, RequestId};
+use crate::operations::Routing;
 use crate::pki::ca::CertificateSubject;
 use crate::raft::Raft;
 use crate::raft::cluster_view::{ClusterView, majority_heard, until};
@@ -47,10 +48,6 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 const MAJORITY_HEARD_WITHIN: Duration = Duration::from_millis(500);
 /// Delay before a request is retried.
 const AGAIN_AFTER: Duration = Duration::from_millis(25);
-/// The only call whose request is a stream that lasts as long as its response.
-pub(crate) const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
-/// The only call that is answered without a leader. Its reply reports that there is none.
-const STATUS: &str = "/writ.v1.AdminService/ClusterStatus";
 /// Time that the status call waits for a leader.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// The header of a forwarded request. It holds the forwarding node's log id, a space, and the
@@ -95,6 +92,11 @@ pub(crate) struct OriginalClient {
     relayed: bool,
 }
 
+/// Returns the certificate of the connection on which `request` arrived.
+pub(crate) fn peer_certificate(request: &http::Request<Body>) -> Option<CertificateDer<'static>> {
+    request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?.peer_certs()?.first().cloned()
+}
+
 impl OriginalClient {
     /// Identifies the client of `request` and stores it as an extension. C6: only a node that holds
     /// the same `log` and has not been removed may forward requests for others.
@@ -103,9 +105,7 @@ impl OriginalClient {
         log: &str,
         removed: &BTreeSet<u64>,
     ) -> Result<(), Status> {
-        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-        let certificates = connection.and_then(TlsConnectInfo::peer_certs);
-        let own = certificates.and_then(|certificates| certificates.first().cloned());
+        let own = peer_certificate(request);
         let passed_on = request.headers_mut().remove(CLIENT_HEADER);
         let by_node = match own.as_ref().and_then(CertificateSubject::of) {
             Some(CertificateSubject::ControlPlane(id)) if removed.contains(&id) => {
@@ -229,13 +229,13 @@ impl LeaderForwarder {
         self: &Arc<Self>,
         mut service: S,
         request: http::Request<Body>,
-        bytes_max: usize,
+        (routing, bytes_max): (Routing, usize),
     ) -> GrpcResponseFuture
     where
         S: LocalService,
     {
         let relay = Arc::clone(self);
-        let is_stream = request.uri().path() == SUBSCRIBE;
+        let is_stream = routing == Routing::LeaderStream;
         if self.standing.borrow().is_alone() {
             return Box::pin(async move {
                 let answer = match is_stream || request_id(request.headers()).is_none() {
@@ -251,7 +251,7 @@ impl LeaderForwarder {
             });
         }
         Box::pin(async move {
-            let answer = relay.find(service, request, bytes_max).await;
+            let answer = relay.find(service, request, (routing, bytes_max)).await;
             Ok(answer.unwrap_or_else(Status::into_http))
         })
     }
@@ -260,19 +260,19 @@ impl LeaderForwarder {
         &self,
         mut service: S,
         request: http::Request<Body>,
-        bytes_max: usize,
+        (routing, bytes_max): (Routing, usize),
     ) -> Result<http::Response<Body>, Status>
     where
         S: LocalService,
     {
         let (mut parts, body) = request.into_parts();
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
-        let mut asked = if parts.uri.path() == SUBSCRIBE {
+        let mut asked = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
             ForwardedBody::Whole(whole(body, bytes_max).await?)
         };
-        let is_status = parts.uri.path() == STATUS && !client.relayed;
+        let is_status = routing == Routing::LeaderOrLocal && !client.relayed;
         let give_up = match request_id(&parts.headers) {
             _ if is_status => STATUS_WITHIN,
             Some(_) => LEADER_OR_ANOTHER_WITHIN,

@@ -2,7 +2,6 @@
 //! and that key logs the user in.
 
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Event, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
@@ -12,8 +11,8 @@ use writ_node::key_proof::ProofPurpose;
 use writ_node::token::Audience;
 use writ_proto::v1;
 
-use crate::auth::caller::{Caller, bearer};
-use crate::auth::machine_proofs::machine_keys;
+use crate::auth;
+use crate::auth::RequestSender;
 use crate::convert::{id, status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
@@ -23,31 +22,16 @@ const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
 impl AdminHandler {
-    /// Identifies the inviter: the system if the request proves access to the control plane's
-    /// machine, and otherwise the holder of the bearer token.
-    fn inviter(
-        &self,
-        metadata: &MetadataMap,
-        invited: &PrincipalId,
-        now: Timestamp,
-    ) -> Result<ActorName, Status> {
-        let text = bearer(metadata)?;
-        let keys = machine_keys(&self.keys);
-        if key_proof::verify(text, ProofPurpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
-            return Ok(ActorName::System);
-        }
-        Ok(Caller::of(metadata, &self.leader.state(), &self.leader)?.name())
-    }
-
     pub(crate) async fn invite_person(
         &self,
-        metadata: &MetadataMap,
-        request: v1::InviteRequest,
+        request: tonic::Request<v1::InviteRequest>,
     ) -> Result<v1::InviteReply, Status> {
-        let v1::InviteRequest { principal, valid_ms } = request;
+        let v1::InviteRequest { principal, valid_ms } = request.get_ref().clone();
         let principal: PrincipalId = id("principal", &principal)?;
-        let now = self.leader.now();
-        let by = self.inviter(metadata, &principal, now)?;
+        let by = match request.extensions().get() {
+            Some(RequestSender::Machine(invited)) if *invited == principal => ActorName::System,
+            _ => auth::caller(&request)?.name(),
+        };
         let invitation = self.keys.secret("writ-invitation", &self.ids);
         let hash = EventHash::of(invitation.as_bytes());
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };

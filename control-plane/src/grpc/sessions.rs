@@ -14,7 +14,8 @@ use writ_proto::v1::edge_to_control::Message as FromEdge;
 use crate::auth::caller::Caller;
 use crate::convert::{id, status};
 use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
-use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, unknown};
+use crate::grpc::admin_handler::{AdminHandler, unknown};
+use crate::operations::APPROVAL_READERS;
 
 /// The sessions that a principal may see.
 struct SessionVisibility {

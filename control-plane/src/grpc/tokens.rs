@@ -15,8 +15,9 @@ use writ_proto::v1;
 
 use crate::auth::caller::{Caller, is_member};
 use crate::convert::{id, invalid};
-use crate::grpc::admin_handler::{AdminHandler, READERS};
+use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::watch_streams::StreamAuthorization;
+use crate::operations::READERS;
 use crate::pki::tokens::{TOKEN_VALID_MAX, signed};
 
 impl AdminHandler {

@@ -2,6 +2,7 @@
 //! and users do.
 
 mod approvals;
+mod authorization;
 mod backups;
 mod cluster;
 mod doors;

@@ -15,7 +15,8 @@ use writ_proto::v1;
 
 use crate::auth::caller::Caller;
 use crate::convert::{id, invalid, texts};
-use crate::grpc::admin_handler::{AdminHandler, READERS};
+use crate::grpc::admin_handler::AdminHandler;
+use crate::operations::READERS;
 
 impl AdminHandler {
     /// Starts a delegation from the caller to an agent.

@@ -1,0 +1,175 @@
+//! The one layer in front of all gRPC services. It enforces the table of operations (C9).
+//!
+//! The receiving node limits the request's size and routes it. The answering node authorizes it, on its own state.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use tonic::metadata::MetadataMap;
+use tonic::server::NamedService;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use writ_node::unauthenticated::UnauthenticatedConnections;
+use writ_proto::v1::admin_service_server::AdminServiceServer;
+use writ_proto::v1::cluster_service_server::ClusterServiceServer;
+use writ_proto::v1::replication_service_server::ReplicationServiceServer;
+
+use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
+use crate::grpc::admin_handler::AdminHandler;
+use crate::grpc::cluster_service::ClusterHandler;
+use crate::grpc::edge_router;
+use crate::grpc::edge_service::EdgeHandler;
+use crate::grpc::leader_forwarding::{
+    GrpcResponseFuture, LeaderForwarder, OriginalClient, peer_certificate,
+};
+use crate::operations::{self, Operation, Routing, SizeLimit};
+use crate::push::frames::MESSAGE_HEADER_BYTES;
+use crate::raft::ReplicationHandler;
+
+/// The handlers, which can be reached only through a [`CallGuard`].
+pub(crate) struct GuardedHandlers {
+    pub(crate) authenticator: Authenticator,
+    pub(crate) admin: Arc<AdminHandler>,
+    pub(crate) cluster: Arc<ClusterHandler>,
+    pub(crate) edges: Arc<EdgeHandler>,
+    pub(crate) replication: Arc<ReplicationHandler>,
+}
+
+/// The service that receives every gRPC request.
+#[derive(Clone)]
+pub(crate) struct CallGuard {
+    pub(crate) handlers: Arc<GuardedHandlers>,
+    pub(crate) relay: Arc<LeaderForwarder>,
+    pub(crate) strangers: Arc<UnauthenticatedConnections>,
+}
+
+fn presented(request: &http::Request<Body>) -> PresentedCredentials {
+    let client = request.extensions().get::<OriginalClient>();
+    let certificate = client.map_or_else(|| peer_certificate(request), |it| it.certificate.clone());
+    PresentedCredentials {
+        metadata: MetadataMap::from_headers(request.headers().clone()),
+        certificate,
+    }
+}
+
+fn unlisted() -> Status {
+    Status::unimplemented("the control plane has no such method; it may be older than this client")
+}
+
+fn refuse(status: Status) -> GrpcResponseFuture {
+    Box::pin(std::future::ready(Ok(status.into_http())))
+}
+
+impl CallGuard {
+    fn admit(&self, mut request: http::Request<Body>) -> Result<GrpcResponseFuture, Status> {
+        let operation = operations::find(request.uri().path()).ok_or_else(unlisted)?;
+        let (authenticator, is_local) =
+            (&self.handlers.authenticator, operation.routing == Routing::Local);
+        if !is_local {
+            self.relay.note(&mut request)?;
+        }
+        let sender = || authenticator.authenticate(operation, &presented(&request));
+        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
+        if let Some(address) = connection
+            .and_then(|it| it.get_ref().remote_addr())
+            .filter(|it| self.strangers.has(*it))
+        {
+            // Only an authenticated connection may stay open.
+            match sender() {
+                Ok(RequestSender::Principal(caller)) if caller.delegation().is_none() => {
+                    self.strangers.knows(address)
+                }
+                Ok(RequestSender::Machine(_)) => self.strangers.knows(address),
+                _ => {}
+            }
+        }
+        // A local call is authorized before its body is read.
+        let size = if is_local || operation.size == SizeLimit::Small {
+            operation.size
+        } else {
+            authenticator.size_limit(operation, sender())?
+        };
+        let mut call = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
+        Ok(match is_local {
+            true => call.call(request),
+            false => self.relay.answer(
+                call,
+                request,
+                (operation.routing, size.bytes() + MESSAGE_HEADER_BYTES),
+            ),
+        })
+    }
+}
+
+impl Service<http::Request<Body>> for CallGuard {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = GrpcResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> GrpcResponseFuture {
+        self.admit(request).unwrap_or_else(refuse)
+    }
+}
+
+impl NamedService for CallGuard {
+    /// The router reads this as a pattern for any service.
+    const NAME: &'static str = "{service}";
+}
+
+/// Authorizes one call on the node that answers it, and passes it to its handler.
+#[derive(Clone)]
+struct AuthorizingService {
+    handlers: Arc<GuardedHandlers>,
+    operation: &'static Operation,
+    size: SizeLimit,
+}
+
+impl AuthorizingService {
+    fn dispatch(&self, request: http::Request<Body>) -> GrpcResponseFuture {
+        let (GuardedHandlers { admin, cluster, edges, replication, .. }, bytes) =
+            (&*self.handlers, self.size.bytes());
+        match self.operation.service {
+            "AdminService" => AdminServiceServer::from_arc(Arc::clone(admin))
+                .max_decoding_message_size(bytes)
+                .call(request),
+            "ClusterService" => ClusterServiceServer::from_arc(Arc::clone(cluster))
+                .max_decoding_message_size(bytes)
+                .call(request),
+            "EdgeService" => edge_router::call(edges, bytes, request),
+            "ReplicationService" => ReplicationServiceServer::from_arc(Arc::clone(replication))
+                .max_decoding_message_size(bytes)
+                .call(request),
+            _ => refuse(unlisted()),
+        }
+    }
+}
+
+impl Service<http::Request<Body>> for AuthorizingService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = GrpcResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> GrpcResponseFuture {
+        let (service, presented) = (self.clone(), presented(&request));
+        Box::pin(async move {
+            match service.handlers.authenticator.authorize(service.operation, &presented).await {
+                Ok(sender) => {
+                    request.extensions_mut().insert(sender);
+                    service.dispatch(request).await
+                }
+                Err(refusal) => Ok(refusal.into_http()),
+            }
+        })
+    }
+}

@@ -1,0 +1,288 @@
+//! The rows of the table of operations.
+
+use writ_control_core::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
+use writ_node::key_proof::ProofPurpose::{Backup, ControlPlaneMachine, NodeInvitation};
+
+use super::terms::Credential::{
+    ControlNode, Edge, InMessage, Machine, Node, Public, ScimToken, Token, TokenOrDelegation,
+    TokenOrMachine,
+};
+use super::terms::Routing::{Leader, LeaderOrLocal, LeaderStream, Local};
+use super::terms::SizeLimit::{Large, Medium, Small};
+use super::terms::{Credential, HttpRoute, Operation};
+
+/// The groups that may read the configuration and the log.
+pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
+/// The groups that may read approvals, classifications and the fleet.
+pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
+
+type AdmittedGroups = Option<&'static [&'static str]>;
+
+const ANY: AdmittedGroups = None;
+const ADMINS: AdmittedGroups = Some(&[GROUP_ADMINS]);
+/// For a method that takes no principal's token.
+const NONE: AdmittedGroups = Some(&[]);
+
+const fn admin(method: &'static str, credential: Credential, groups: AdmittedGroups) -> Operation {
+    Operation {
+        service: "AdminService",
+        method,
+        credential,
+        groups,
+        size: Small,
+        routing: Leader,
+        routes: &[],
+    }
+}
+
+const fn cluster(
+    method: &'static str,
+    credential: Credential,
+    groups: AdmittedGroups,
+) -> Operation {
+    Operation { service: "ClusterService", ..admin(method, credential, groups) }
+}
+
+const fn edge(method: &'static str, credential: Credential) -> Operation {
+    Operation { service: "EdgeService", ..admin(method, credential, NONE) }
+}
+
+const fn replication(method: &'static str) -> Operation {
+    Operation { service: "ReplicationService", routing: Local, ..admin(method, ControlNode, NONE) }
+}
+
+const fn route(
+    verb: &'static str,
+    path: &'static str,
+    id: &'static str,
+    description: &'static str,
+) -> HttpRoute {
+    HttpRoute { verb, path, id, description, field: "", list: None }
+}
+
+/// Returns the operation that a gRPC request's path names.
+#[must_use]
+pub fn find(path: &str) -> Option<&'static Operation> {
+    let name = path.strip_prefix("/writ.v1.")?.split_once('/')?;
+    OPERATIONS.iter().find(|it| (it.service, it.method) == name)
+}
+
+/// All methods that the control plane serves.
+#[rustfmt::skip]
+pub static OPERATIONS: &[Operation] = &[
+    // Configuration. `decide` authorizes each command.
+    admin("Submit", Token, ANY).size(Medium).http(&[
+        route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
+            .fills("add_principal.principal"),
+        route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")
+            .fills("disable_principal"),
+        route("POST", "/principals/{id}/enable", "enable_principal", "Enable a principal. For `admins`.")
+            .fills("enable_principal"),
+        route("PUT", "/principals/{id}/groups", "set_groups", "Replace a principal's groups. For `admins`.").fills("set_groups"),
+        route("POST", "/principals/{id}/passwords", "add_password", "Add a service's password as SCRAM keys. For `admins`.")
+            .fills("set_password"),
+        route("DELETE", "/principals/{id}/passwords/{number}", "remove_password", "Remove a service's password. For `admins`.")
+            .fills("remove_password"),
+        route("DELETE", "/principals/{principal}/tokens", "revoke_all_tokens", "Revoke all tokens of a principal.")
+            .fills("end_tokens"),
+        route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").fills("revoke_token"),
+        route("POST", "/invitations/{invitation}/confirm", "confirm_invitation", "Confirm another administrator's invitation.")
+            .fills("confirm_invitation"),
+        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").fills("review_access"),
+        route("PUT", "/environments/{name}", "set_environment", "Add or replace an environment. For `admins`.")
+            .fills("add_environment.environment"),
+        route("POST", "/login-changes/{change}/confirm", "confirm_logins", "Confirm another administrator's change of login methods.")
+            .fills("confirm_logins"),
+        route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").fills("add_database.database"),
+        route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").fills("remove_database"),
+        route("PUT", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "set_column_tag", "Tag a column. For `admins` and `dba`.")
+            .fills("override_classification"),
+        route("DELETE", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "reset_column_tag", "Remove a manual tag. For `admins` and `dba`.")
+            .fills("reset_classification"),
+        route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").fills("apply_policies"),
+        route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").fills("vote_approval"),
+        route("POST", "/approvals/{id}/confirm", "confirm_approval", "Confirm a held statement of your agent.")
+            .fills("confirm_approval"),
+        route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
+            .fills("revoke_approval"),
+        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").fills("remove_edge"),
+        route("POST", "/edges/{id}/drain", "drain_edge", "Stop an edge from accepting sessions. For `admins`.")
+            .fills("drain_edge"),
+        route("POST", "/edges/{id}/resume", "resume_edge", "Let a drained edge accept sessions. For `admins`.")
+            .fills("resume_edge"),
+    ]),
+    admin("Apply", Token, ADMINS).size(Medium).http(&[
+        route("POST", "/changes", "apply_changes", "Make several changes at once, or none of them."),
+    ]),
+    admin("ListEnvironments", Token, ANY).http(&[
+        route("GET", "/environments", "list_environments", "List the environments that you can see.")
+            .pages("environments", &["name"]),
+    ]),
+    admin("ListDatabases", TokenOrDelegation, ANY).http(&[
+        route("GET", "/databases", "list_databases", "List the databases that you can see.")
+            .pages("databases", &["environment", "name"]),
+    ]),
+    admin("FindEdges", TokenOrDelegation, ANY).http(&[
+        route("GET", "/databases/{database}/edges", "find_edges", "Get the addresses at which a database is served."),
+    ]),
+    admin("ShowClassification", Token, Some(&APPROVAL_READERS)).http(&[
+        route("GET", "/databases/{database}/columns", "list_columns", "List a database's columns with their tags.")
+            .pages("columns", &["schema", "relation", "column"]),
+    ]),
+    admin("ShowPolicies", Token, Some(&READERS)).http(&[
+        route("GET", "/policy", "get_policy", "Get the policy's files."),
+    ]),
+    admin("ListRules", Token, Some(&APPROVAL_READERS)).http(&[
+        route("GET", "/policy/rules", "list_rules", "List the rules in force.").pages("rules", &["id"]),
+    ]),
+    admin("ListEvents", Token, Some(&READERS)).http(&[
+        route("GET", "/events", "stream_events", "Read the event log."),
+    ]),
+
+    // Identities and logins.
+    admin("WhoAmI", TokenOrDelegation, ANY).http(&[
+        route("GET", "/whoami", "whoami", "Get the principal of your token."),
+    ]),
+    admin("ListIdentities", Token, Some(&READERS)).http(&[
+        route("GET", "/principals", "list_principals", "List users, services and agents.").pages("principals", &["id"]),
+    ]),
+    admin("ListPasswords", Token, Some(&READERS)).http(&[
+        route("GET", "/principals/{id}/passwords", "list_passwords", "List a service's passwords.")
+            .pages("passwords", &["number"]),
+    ]),
+    admin("IssueToken", Token, ANY).http(&[
+        route("POST", "/tokens", "issue_token", "Issue a token for yourself, your agent or a service."),
+    ]),
+    admin("ListTokens", Token, ANY).http(&[
+        route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").pages("tokens", &["id"]),
+    ]),
+    admin("StartDelegation", Token, ANY).http(&[
+        route("POST", "/delegations", "start_delegation", "Let an agent act for you."),
+    ]),
+    admin("ListDelegations", TokenOrDelegation, ANY).http(&[
+        route("GET", "/delegations", "list_delegations", "List the running delegations.").pages("delegations", &["id"]),
+    ]),
+    admin("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).http(&[
+        route("POST", "/invitations", "invite", "Invite a user."),
+    ]),
+    admin("UseInvitation", InMessage, NONE),
+    admin("LogIn", InMessage, NONE),
+    admin("ListProviders", Public, NONE),
+    admin("StartLogin", Public, NONE),
+    admin("FinishLogin", InMessage, NONE),
+    admin("RefreshLogin", InMessage, NONE),
+    admin("LogOut", InMessage, NONE),
+    admin("LogInWorkload", InMessage, NONE).http(&[
+        route("POST", "/workload-logins", "log_in_workload", "Exchange a platform's JWT for a service's token."),
+    ]),
+    admin("CreateConsoleLink", Token, ANY),
+    admin("RedeemConsoleLink", InMessage, NONE),
+    admin("Scim", ScimToken, NONE).size(Medium),
+    admin("ListTrusts", Token, Some(&READERS)).http(&[
+        route("GET", "/trusts", "list_trusts", "List providers, mappings, SCIM tokens and workload rules.").pages("trusts", &[]),
+    ]),
+    admin("ChangeTrust", Token, ADMINS).http(&[
+        route("POST", "/trusts", "add_trust", "Add a provider, a mapping, an account link, a SCIM token or a workload rule.")
+            .fills("add"),
+        route("POST", "/trusts/proposals/{number}/confirm", "confirm_trust", "Confirm another administrator's proposal.")
+            .fills("confirm"),
+        route("POST", "/trusts/proposals/{number}/reject", "reject_trust", "Reject a proposal.").fills("reject"),
+        route("DELETE", "/trusts/providers/{name}", "remove_provider", "Remove an identity provider.").fills("remove_provider"),
+        route("DELETE", "/trusts/providers/{name}/scim-token", "remove_scim_token", "Revoke a provider's SCIM token.")
+            .fills("remove_scim_token"),
+        route("DELETE", "/trusts/mappings/{provider}/{provider_group}/{group}", "remove_mapping", "Remove a group mapping.")
+            .fills("remove_mapping"),
+        route("DELETE", "/trusts/workloads/{name}", "remove_workload", "Remove a workload rule.").fills("remove_workload"),
+    ]),
+
+    // Approvals and notifications.
+    admin("ListApprovals", Token, ANY).http(&[
+        route("GET", "/approvals", "list_approvals", "List the requests that you can see.").pages("approvals", &["id"]),
+    ]),
+    admin("ShowApproval", Token, ANY).http(&[
+        route("GET", "/approvals/{id}", "get_approval", "Get one request."),
+    ]),
+    admin("WatchApprovals", Token, ANY).http(&[
+        route("GET", "/approval-updates", "watch_approvals", "Stream the pending requests, and then each change."),
+    ]),
+    admin("RequestAccess", Token, ANY).http(&[
+        route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
+    ]),
+    admin("RequestDeployment", Token, ANY),
+    admin("RunDeployment", Token, ANY),
+    admin("ObserveService", Token, ADMINS).http(&[
+        route("POST", "/principals/{service}/observe", "observe_service", "Request observe mode for a service."),
+    ]),
+    admin("ListChannels", Token, Some(&READERS)).http(&[
+        route("GET", "/channels", "list_channels", "List the notification channels.").pages("channels", &["name"]),
+    ]),
+    admin("AddChannel", Token, ADMINS).http(&[
+        route("POST", "/channels", "add_channel", "Add a notification channel."),
+    ]),
+    admin("RemoveChannel", Token, ADMINS).http(&[
+        route("DELETE", "/channels/{name}", "remove_channel", "Remove a notification channel."),
+    ]),
+    admin("TestChannel", Token, ADMINS).http(&[
+        route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),
+    ]),
+
+    // The fleet and the cluster.
+    admin("IssueJoinToken", Token, ADMINS).http(&[
+        route("POST", "/join-tokens", "issue_join_token", "Issue a join token for an edge or a lake."),
+    ]),
+    admin("ListEdges", Token, Some(&APPROVAL_READERS)).http(&[
+        route("GET", "/edges", "list_edges", "List edges and lakes.").pages("edges", &["id"]),
+    ]),
+    admin("ListSessions", Token, ANY).http(&[
+        route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").pages("edges", &["edge"]),
+    ]),
+    admin("KillSession", Token, ANY).http(&[
+        route("POST", "/sessions/{session}/kill", "kill_session", "End a session."),
+    ]),
+    admin("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
+        route("GET", "/cluster", "get_cluster", "Get the status of the control plane."),
+    ]),
+    admin("Backup", Machine(Backup), NONE).routing(Local),
+    cluster("ShowCa", Public, NONE),
+    cluster("InviteNode", Machine(NodeInvitation), NONE),
+    cluster("JoinCluster", InMessage, NONE),
+    cluster("AdmitWorkload", InMessage, NONE),
+    cluster("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).http(&[
+        route("POST", "/cluster/nodes/{id}/promote", "promote_node", "Make a node a voter."),
+    ]),
+    cluster("RemoveNode", Token, ADMINS).http(&[
+        route("DELETE", "/cluster/nodes/{id}", "remove_node", "Remove a control plane node."),
+    ]),
+    cluster("LeadByNode", Token, ADMINS).http(&[
+        route("POST", "/cluster/nodes/{id}/lead", "transfer_leadership", "Make a node the leader."),
+    ]),
+    cluster("FinalizeUpgrade", Token, ADMINS).http(&[
+        route("POST", "/cluster/finalize", "finalize_upgrade", "Finalize an upgrade."),
+    ]),
+    cluster("RotateKeys", Token, ADMINS).http(&[
+        route("POST", "/cluster/keys/rotate", "rotate_keys", "Rotate the cluster's keys."),
+    ]),
+    cluster("RetireKeys", Token, ADMINS).http(&[
+        route("POST", "/cluster/keys/retire", "retire_keys", "Stop trusting the previous keys."),
+    ]),
+
+    // Calls of edges, lakes and other control plane nodes.
+    edge("Enroll", InMessage),
+    edge("Renew", InMessage),
+    edge("Subscribe", Node).size(Large).routing(LeaderStream),
+    edge("ReportClassification", Edge).size(Large),
+    edge("RequestApproval", Edge).size(Large),
+    edge("WatchApproval", Edge),
+    edge("UseGrant", Edge),
+    edge("CancelApproval", Edge),
+    edge("FinishApproval", Edge),
+    edge("FindApprovals", Edge),
+    edge("SuspendTemplate", Edge),
+    edge("ReportDeployment", Edge).size(Large),
+    replication("Append").size(Large),
+    replication("Elect"),
+    replication("HandOver"),
+    replication("EventsHeld"),
+    replication("Install").size(Large),
+    replication("InstallKeys"),
+];
