@@ -157,6 +157,9 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
             "UPDATE roster w SET scaled = salary * 12, plain = (SELECT id FROM roster WHERE salary = w.salary), plain_flag = salary > 0",
             "DO $$ BEGIN CREATE TABLE equal AS SELECT salary AS e FROM roster; END $$", "CREATE TABLE listed (plain int, l int)",
             "WITH w AS (SELECT id, salary + 1 AS x FROM roster) INSERT INTO listed SELECT id, y FROM (SELECT id, x AS y FROM w) s",
+            "ALTER TABLE roster ADD r int, ADD s int; UPDATE roster SET (r, s) = (y, id) FROM (SELECT id, salary * 7 FROM roster) q (k, y) WHERE k = id",
+            "CREATE TABLE draft (plain int, b int); INSERT INTO draft SELECT * FROM (SELECT id, salary * 5 FROM roster) s", "ALTER TABLE draft RENAME TO built",
+            "CREATE TABLE star AS WITH x AS (SELECT id, salary * 3 AS v FROM roster) SELECT * FROM x", "CREATE TABLE twin AS TABLE star",
             "CREATE TEMP TABLE step AS SELECT -salary AS s FROM roster", "CREATE TABLE chained AS SELECT s - 1 AS c FROM step",
         ):
             connection.execute(statement)
@@ -168,7 +171,8 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
     dev.bring_back("edge")
     until("the report", lambda: not stored.exists(), 120)
     shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
-    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c"}, shown
+    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c",
+                                                                                   "roster.r", "built.b", "star.v", "twin.v"}, shown
     assert "table equal: added" in shown and "Role check" in shown, shown
     wait_for_edge(dev)
     assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1") == "0|7\n0"

@@ -69,12 +69,16 @@ pub struct Lineage {
 }
 
 /// A column that a statement fills.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AssignedColumn {
     /// The column with this name.
     Named(String),
     /// The column at this position, counted from 0.
     Position(usize),
+    /// Each column, from the source's column of the same name.
+    AllByName,
+    /// Each column, from the source's column of the same name or position.
+    All,
 }
 
 /// An assignment of values that are computed from other columns. Its names are unqualified and not resolved.

@@ -10,6 +10,9 @@ use writ_model::lineage::{AssignedColumn, ColumnAssignment};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
+/// The most nodes that are visited in one statement. Subqueries are visited several times.
+const VISITS_MAX: usize = 100_000;
+
 /// Returns the assignments in `text` whose values come from columns, in order. SQL that cannot be parsed has none.
 #[must_use]
 pub fn column_assignments(text: &str) -> Vec<ColumnAssignment> {
@@ -26,9 +29,12 @@ struct NameCollector {
     /// The columns that the current value is computed from. Conditions and counts are left out.
     columns: BTreeSet<String>,
     tables: BTreeSet<String>,
+    visits: usize,
     /// The output names of subqueries, with the columns that each is computed from.
     aliases: Vec<(String, BTreeSet<String>)>,
     assigned: Vec<(AssignedColumn, BTreeSet<String>)>,
+    /// The queries of WITH, by name.
+    named_queries: Vec<(String, Option<Box<Node>>)>,
 }
 
 impl NameCollector {
@@ -54,6 +60,11 @@ impl NameCollector {
             .into_iter()
             .flatten()
             .for_each(|it| self.fill(it, columns));
+        if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
+            && self.sources(value).contains("*")
+        {
+            return self.fill_from(from, columns);
+        }
         for (position, value) in query.target_list.iter_mut().enumerate() {
             let sources = self.sources(value);
             let column = match columns.get(position).and_then(|it| it.node.as_ref()) {
@@ -66,16 +77,59 @@ impl NameCollector {
         }
     }
 
+    /// Like [`Self::fill`], for all columns of one FROM item.
+    fn fill_from(&mut self, from: &Node, columns: &[Node]) {
+        match &from.node {
+            Some(NodeEnum::RangeSubselect(it)) => {
+                self.fill(&mut query(it.subquery.clone()), columns)
+            }
+            Some(NodeEnum::RangeVar(table)) => {
+                // Each query is followed once, because it may be recursive.
+                let named: Vec<_> =
+                    self.named_queries.extract_if(.., |it| it.0 == table.relname).collect();
+                match named.into_iter().next() {
+                    Some((_, inner)) => self.fill(&mut query(inner), columns),
+                    None if columns.is_empty() => self.assign_all(AssignedColumn::All),
+                    None => self.assign_all(AssignedColumn::AllByName),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn assign_all(&mut self, columns: AssignedColumn) {
+        self.assigned.push((columns, ["*".to_owned()].into()));
+    }
+
+    /// Visits a subquery, whose output columns get new `names`.
+    fn subquery(&mut self, inner: &mut Option<Box<Node>>, names: &[Node]) {
+        inner.children(self);
+        let Some(NodeEnum::SelectStmt(inner)) = inner.as_mut().and_then(|it| it.node.as_mut())
+        else {
+            return;
+        };
+        for (name, value) in parse::strings(names).into_iter().zip(&mut inner.target_list) {
+            let sources = self.sources(value);
+            self.aliases.push((name, sources));
+        }
+    }
+
     /// Records that a new table is made from `query`.
     fn create(&mut self, query: &mut pb::SelectStmt) {
         self.fill(query, &[]);
         self.set(&mut query.target_list);
+        if self.sources(query).contains("*") {
+            self.assigned
+                .extend(self.aliases.iter().cloned().map(|it| (AssignedColumn::Named(it.0), it.1)));
+            self.assign_all(AssignedColumn::AllByName);
+        }
     }
 }
 
 impl Visitor for NameCollector {
     fn node(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
+        self.visits += 1;
+        match node.node.as_mut().filter(|_| self.visits < VISITS_MAX) {
             None => {}
             Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
             Some(NodeEnum::ResTarget(it)) => {
@@ -86,6 +140,22 @@ impl Visitor for NameCollector {
             Some(NodeEnum::FuncCall(it))
                 if it.funcname.last().and_then(parse::string) == Some("count") => {}
             Some(NodeEnum::FuncCall(it)) => it.args.children(self),
+            Some(NodeEnum::RangeSubselect(it)) => {
+                self.subquery(&mut it.subquery, it.alias.as_ref().map_or(&[], |it| &it.colnames))
+            }
+            Some(NodeEnum::CommonTableExpr(it)) => {
+                self.subquery(&mut it.ctequery, &it.aliascolnames);
+                self.named_queries.push((it.ctename.clone(), it.ctequery.clone()));
+            }
+            Some(NodeEnum::MultiAssignRef(it)) => {
+                self.sources(&mut it.source);
+                let values = match it.source.take().and_then(|it| it.node) {
+                    Some(NodeEnum::RowExpr(row)) => row.args,
+                    Some(NodeEnum::SubLink(link)) => query(link.subselect).target_list,
+                    _ => Vec::new(),
+                };
+                values.into_iter().nth(usize::try_from(it.colno - 1).unwrap_or(0)).children(self);
+            }
             Some(NodeEnum::CaseWhen(it)) => it.result.children(self),
             Some(NodeEnum::SelectStmt(it)) => self.select(it),
             Some(NodeEnum::RangeVar(it)) => self.range_var(it),
@@ -140,6 +210,11 @@ fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
             names.sources(&mut it.relation);
             names.assigned.push((AssignedColumn::Named(it.newname), [it.subname].into()));
             it.relation
+        }
+        NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectTable => {
+            names.sources(&mut it.relation);
+            names.assign_all(AssignedColumn::All);
+            Some(pb::RangeVar { relname: it.newname, ..Default::default() })
         }
         _ => None,
     };

@@ -364,33 +364,42 @@ impl DatabaseSnapshot {
         before: &'s Self,
         used: &UsedColumns,
     ) -> BTreeMap<ColumnRef, (&'s ColumnRef, &'s Tag)> {
-        let tagged = before.tags.iter().chain(&self.tags);
-        let mut origins: BTreeMap<_, _> =
-            tagged.map(|it| ((it.0.relation.clone(), it.0.column.clone()), it)).collect();
-        let mut found = BTreeMap::new();
-        for ColumnAssignment { table, column, source_tables, source_columns } in
-            &used.lock().assignments
-        {
-            let mut sources = source_tables
-                .iter()
-                .flat_map(|table| source_columns.iter().map(|it| (table.clone(), it.clone())));
-            let Some(origin) = sources.find_map(|it| origins.get(&it).copied()) else { continue };
-            if let AssignedColumn::Named(column) = column {
-                // The values may pass through a table that no longer exists.
-                origins.insert((table.clone(), column.clone()), origin);
-            }
-            for table in self.catalog.relations_named(table).filter(is_table) {
-                let column = match column {
-                    AssignedColumn::Named(name) => table.column(name),
-                    AssignedColumn::Position(position) => table.columns.get(*position),
-                };
-                // A flag such as `has_email` is no copy, and applications rely on the existing columns.
-                if let Some(column) = column.filter(|it| {
-                    it.type_category != 'B' && !before.columns.contains(&key(table, it))
-                }) {
-                    origins.insert((table.name.clone(), column.name.clone()), origin);
-                    found.insert(name(table, column), origin);
+        use AssignedColumn::{All, AllByName, Named, Position};
+        // The values may pass through a table that no longer exists.
+        let mut origins = BTreeMap::<&str, BTreeMap<AssignedColumn, _>>::new();
+        for origin @ (column, _) in before.tags.iter().chain(&self.tags) {
+            origins
+                .entry(&column.relation)
+                .or_default()
+                .insert(Named(column.column.clone()), origin);
+        }
+        let (uses, mut found) = (used.lock(), BTreeMap::new());
+        for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
+            let sources = source_tables.iter().filter_map(|it| origins.get(it.as_str())).flatten();
+            let filled = sources.filter_map(|(source, origin)| match (column, source) {
+                (All, _) | (AllByName, Named(_)) => Some((source.clone(), *origin)),
+                (_, Named(name)) if source_columns.contains(name) => {
+                    Some((column.clone(), *origin))
                 }
+                _ => None,
+            });
+            for (column, origin) in filled.collect::<Vec<_>>() {
+                let known = origins.entry(table).or_default();
+                for table in self.catalog.relations_named(table).filter(is_table) {
+                    let column = match &column {
+                        Named(name) => table.column(name),
+                        Position(position) => table.columns.get(*position),
+                        All | AllByName => None,
+                    };
+                    // A flag such as `has_email` is no copy, and applications rely on the existing columns.
+                    if let Some(column) = column.filter(|it| {
+                        it.type_category != 'B' && !before.columns.contains(&key(table, it))
+                    }) {
+                        known.insert(Named(column.name.clone()), origin);
+                        found.insert(name(table, column), origin);
+                    }
+                }
+                known.insert(column, origin);
             }
         }
         found
