@@ -26,8 +26,8 @@ use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice}
 const FILE: &str = "drained.json";
 /// Interval for checking whether all sessions have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Time that terminated sessions get to send their final error message.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+/// Time that terminated sessions get to learn the outcome of a commit, and to send their final error message.
+const LAST_WORDS: Duration = Duration::from_millis(4_500);
 /// The hint for clients of a removed edge.
 const REMOVED_NEXT_STEP: &str =
     "connect to another edge; this edge's log tells its operator how to enroll it again";

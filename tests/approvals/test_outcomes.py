@@ -1,5 +1,7 @@
 """A change that committed is never reported as an error, and one that is reported as an error has not committed (E10)."""
 
+import contextlib
+import select
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -12,7 +14,7 @@ from .helpers import create, wait_for_edge
 pytestmark = [pytest.mark.edge, pytest.mark.timeout(180)]
 
 ASLEEP = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
-BLOCKED = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'UPDATE%'"
+BLOCKED = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%kind ||%'"
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +32,24 @@ def service(dev, name):
     return lambda: psycopg.connect(dev.url("DEVELOPER"), user=name, password=token, autocommit=True)
 
 
+def pipelined(connection, statements):
+    """Sends statements with one Sync, and returns the first error's SQLSTATE."""
+    raw, status = connection.pgconn, psycopg.pq.ExecStatus
+    raw.enter_pipeline_mode()
+    for statement in statements:
+        raw.send_query_params(statement.encode(), None)
+    raw.pipeline_sync()
+    while True:
+        while raw.is_busy():
+            select.select([raw.socket], [], [], 60)
+            raw.consume_input()
+        result = raw.get_result()
+        if result and result.status == status.FATAL_ERROR:
+            return result.error_field(ord("C")).decode()
+        if result and result.status == status.PIPELINE_SYNC:
+            return raw.exit_pipeline_mode()
+
+
 def test_a_revoked_session_reports_every_write_that_committed(dev):
     create(dev, "counted", "CREATE TABLE counted (n int); CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS "
            "$$ BEGIN PERFORM pg_sleep(60); RETURN NULL; EXCEPTION WHEN query_canceled THEN RETURN NULL; END $$;"
@@ -39,12 +59,16 @@ def test_a_revoked_session_reports_every_write_that_committed(dev):
     def run(statements):
         with connect() as connection:
             for statement in statements:
-                connection.execute(statement, [1] if "%s" in statement else None)
+                if isinstance(statement, tuple):
+                    assert pipelined(connection, statement) is None
+                else:
+                    connection.execute(statement, [1] if "%s" in statement else None)
             with pytest.raises(psycopg.OperationalError):
                 connection.execute(insert + "(2)")
 
     # Each commit waits for the cancel request, and then succeeds.
-    ways = [[insert + "(1)"], [insert + "(%s)"], [insert + "(1) RETURNING n"], [insert + "(%s) RETURNING n"], ["BEGIN", insert + "(1)", "COMMIT"]]
+    ways = [[insert + "(1)"], [insert + "(%s)"], [insert + "(1) RETURNING n"], [insert + "(%s) RETURNING n"], ["BEGIN", insert + "(1)", "COMMIT"],
+            [(insert + "(1) RETURNING n", "SELECT 1")], ["BEGIN", ("COMMIT", insert + "(1)")]]
     with ThreadPoolExecutor(len(ways)) as threads:
         runs = threads.map(run, ways)
         until("the commits", lambda: dev.direct(ASLEEP) == str(len(ways)))
@@ -79,6 +103,17 @@ def test_a_write_whose_rows_lose_a_race_with_ddl_is_rolled_back(dev, name, value
         direct.commit()
         assert run.exception().sqlstate == "40001"
     assert dev.direct(f"REVOKE SELECT ON {name} FROM PUBLIC", f"SELECT sum(n) FROM {name}").endswith("1")
+
+
+def test_a_pipeline_that_has_written_is_not_told_to_retry(dev):
+    create(dev, "piped", "CREATE TABLE earlier (n int); CREATE TABLE piped AS SELECT ssn, 'x' AS kind FROM customers LIMIT 5")
+    until("the classification", lambda: dev.psql("DEVELOPER", "SELECT kind FROM piped LIMIT 1") == "x")
+    with contextlib.closing(service(dev, "piper")()) as connection, psycopg.connect(dev.url("DIRECT")) as direct, ThreadPoolExecutor(1) as threads:
+        direct.execute("ALTER TABLE piped RENAME kind TO was; ALTER TABLE piped RENAME ssn TO kind")
+        run = threads.submit(pipelined, connection, ["INSERT INTO earlier VALUES (1) RETURNING n", "SELECT kind || '' FROM piped"])
+        until("the wait for the lock", lambda: dev.direct(BLOCKED + " AND query_start < now() - interval '1 s'") == "1")
+        direct.commit()
+        assert run.result() == "08007"
 
 
 def test_a_query_string_that_redefines_what_it_reads_succeeds_or_does_not_run(dev):

@@ -4,7 +4,7 @@
 //! that may commit. If no answer comes, the client is told that the outcome is unknown.
 
 use writ_model::facts::SessionEffect;
-use writ_model::sqlstate;
+use writ_model::{StatementFacts, sqlstate};
 
 use super::limits::implicit_transaction::ImplicitTransaction;
 use super::protocol::pending::PendingReply;
@@ -16,6 +16,21 @@ use crate::wire::write::DiagnosticMessage;
 
 /// The largest answer that a closing session waits for, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
+
+/// The effects of the statements that have completed since the last ReadyForQuery.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SeriesProgress {
+    pub(crate) has_written: bool,
+    has_ended_transaction: bool,
+}
+
+impl SeriesProgress {
+    #[inline]
+    pub(crate) fn note_completed(&mut self, facts: &StatementFacts) {
+        self.has_written |= may_change(facts);
+        self.has_ended_transaction |= facts.session.contains(&SessionEffect::TransactionEnd);
+    }
+}
 
 /// Returns true if the server can commit a change without a further message from the edge.
 #[must_use]
@@ -35,32 +50,42 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
         | ImplicitTransaction::Rollback(_) => return false,
     }
     let replies = &session.replies;
-    let is_idle = replies.transaction == TransactionStatus::Idle;
-    // The statements before a lone Sync are no longer known.
-    let mut has_changes = matches!(replies.pending.front(), Some(PendingReply::Sync));
+    let SeriesProgress { mut has_written, has_ended_transaction } = replies.series;
+    let mut is_idle = replies.transaction == TransactionStatus::Idle || has_ended_transaction;
     replies.copy_in != CopyInState::Running
         && replies.pending.iter().any(|pending| {
             let run = pending.run().filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
             let facts = run.map(|run| &run.ruling.facts);
-            has_changes |= facts.is_some_and(|it| it.may_write() || !it.opaque.is_empty());
-            facts.is_some_and(|it| it.session.contains(&SessionEffect::TransactionEnd))
-                || (is_idle && has_changes && ends_series(pending))
+            let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
+            has_written |= facts.is_some_and(|it| may_change(it));
+            // An open transaction may have earlier changes.
+            let is_rollback =
+                has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
+            let commits = has(SessionEffect::TransactionEnd)
+                && !is_rollback
+                && (has_written || replies.transaction != TransactionStatus::Idle);
+            is_idle |= is_rollback;
+            commits || (is_idle && has_written && ends_series(pending))
         })
+}
+
+fn may_change(facts: &StatementFacts) -> bool {
+    facts.may_write() || !facts.opaque.is_empty()
 }
 
 fn ends_series(pending: &PendingReply) -> bool {
     matches!(pending, PendingReply::Query(_) | PendingReply::Sync)
 }
 
-/// Replaces [`Session::on_upstream`] in a closing session. It passes on only the answers of statements that have
-/// completed. Returns the number of bytes consumed, or `None` once the session should end.
+/// Replaces [`Session::on_upstream`] in a closing session. It passes on only the completed statements of the first query
+/// or series. Returns the number of bytes consumed, and true once the session should end.
 pub fn on_upstream<G: Gate>(
     session: &mut Session<G>,
     input: &[u8],
     cx: &mut StepContext<'_>,
-) -> Option<usize> {
+) -> (usize, bool) {
     if !may_commit(session) {
-        return None;
+        return (0, true);
     }
     let (mut at, mut completed) = (session.frames.upstream_pass + session.frames.upstream_drop, 0);
     while let FrameScan::Frame(header) = frame::scan(input.get(at..).unwrap_or_default())
@@ -69,24 +94,33 @@ pub fn on_upstream<G: Gate>(
         at += header.total;
         match header.tag {
             b'C' => completed = at,
-            b'Z' => return Some(session.on_upstream(input.get(..at)?, cx)),
-            b'E' if completed > 0 => return Some(session.on_upstream(input.get(..completed)?, cx)),
+            b'Z' => {
+                let used = session.on_upstream(input.get(..at).unwrap_or_default(), cx);
+                return (used, used == at);
+            }
+            b'E' if completed > 0 => {
+                return (
+                    session.on_upstream(input.get(..completed).unwrap_or_default(), cx),
+                    false,
+                );
+            }
             b'E' => {
                 note_failed(session);
-                return None;
+                return (0, true);
             }
             b'G' => {
                 session.replies.copy_in = CopyInState::Running;
-                return None;
+                return (0, true);
             }
             _ => {}
         }
     }
-    (input.len() < ANSWER_BYTES_MAX).then_some(0)
+    (0, input.len() >= ANSWER_BYTES_MAX)
 }
 
 /// Records that the first query or series in flight has failed.
 fn note_failed<G: Gate>(session: &mut Session<G>) {
+    session.replies.series.has_written = false;
     for pending in &mut session.replies.pending {
         if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
             pending

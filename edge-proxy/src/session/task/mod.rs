@@ -290,18 +290,18 @@ impl SessionTask {
     #[inline]
     fn process_replies(&mut self, now: writ_model::Timestamp) -> usize {
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        let used = self.link.side().and_then(|side| {
-            let used = match self.closing {
-                None => self.session.on_upstream(&side.inbox, &mut cx),
-                Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx)?,
+        let (used, is_done) = self.link.side().map_or((0, true), |side| {
+            let (used, is_done) = match self.closing {
+                None => (self.session.on_upstream(&side.inbox, &mut cx), false),
+                Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx),
             };
             side.inbox.advance(used);
-            Some(used)
+            (used, is_done)
         });
-        if used.is_none() {
+        if is_done {
             self.finish_closing();
         }
-        used.unwrap_or(0)
+        used
     }
 
     /// Feeds buffered input to the core and executes its effects, until the core makes no more

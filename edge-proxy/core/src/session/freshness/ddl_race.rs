@@ -316,6 +316,15 @@ impl<G: Gate> Session<G> {
         if self.usage.meter.is_some() && !lasts {
             return self.cut_short(&CutoffReason::DdlRace, cx);
         }
+        let begins =
+            |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
+        let begins = self
+            .replies
+            .pending
+            .iter()
+            .filter_map(PendingReply::run)
+            .any(|run| begins(&run.ruling.facts));
+        let alone = alone && !begins && !self.replies.series.has_written;
         if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.

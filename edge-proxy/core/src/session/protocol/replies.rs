@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::pending::{PendingReply, UndoRecord};
 use crate::session::StepContext;
+use crate::session::closing::SeriesProgress;
 use crate::session::running::RunningStatement;
 use crate::wire::write;
 
@@ -33,6 +34,7 @@ pub(crate) struct ReplyTracker {
     pub(crate) skipping: bool,
     /// Extended messages were forwarded since the last Sync.
     pub(crate) series_open: bool,
+    pub(crate) series: SeriesProgress,
     /// Nothing was forwarded since the last Flush or Sync.
     pub(crate) flushed: bool,
     pub(crate) copy_in: CopyInState,
@@ -45,6 +47,7 @@ impl Default for ReplyTracker {
             transaction: TransactionStatus::Idle,
             skipping: false,
             series_open: false,
+            series: SeriesProgress::default(),
             flushed: true,
             copy_in: CopyInState::No,
         }

@@ -123,6 +123,7 @@ fn races_with_itself<G: Gate>(session: &Session<G>, ruling: &StatementDecision) 
     let facts = &ruling.facts;
     ends_transactions(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
+        && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
         && facts.redefines()
         && session.reads_what_others_define(facts)

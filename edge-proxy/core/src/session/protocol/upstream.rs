@@ -356,6 +356,7 @@ impl<G: Gate> Session<G> {
                     }
                     self.note_cursors(&run.ruling.facts);
                     self.note_portals_ended(&run);
+                    self.replies.series.note_completed(&run.ruling.facts);
                     self.finish(&run, false, cx);
                 }
             }
@@ -482,6 +483,7 @@ impl<G: Gate> Session<G> {
     }
 
     pub(crate) fn note_transaction(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
+        self.replies.series = Default::default();
         let failed = self.replies.transaction == TransactionStatus::Failed;
         self.replies.transaction = match body.first() {
             Some(b'I') => TransactionStatus::Idle,
