@@ -1,58 +1,55 @@
 //! The composition root: the only place that opens listeners, files and clocks.
 
-use std::path::{PathBuf, Path};
-use std::time::{Duration};
-use std::net::{SocketAddr};
-use std::sync::atomic::{AtomicU64};
-use std::future::{Future};
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
-use std::{fmt};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
-use writ_node::{metrics_port, private_directory, Clock};
-use tokio::net::{TcpListener};
-use writ_model::{EventSeq};
-use tokio::sync::{watch};
-use tonic::service::{Routes};
-use tonic::transport::{Server};
-use tokio_util::sync::{CancellationToken};
-use openraft::type_config::async_runtime::{WatchReceiver};
-use parking_lot::{Mutex};
-use tokio_util::task::{TaskTracker};
+use openraft::type_config::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use writ_model::EventSeq;
+use writ_node::{Clock, metrics_port, private_directory};
 
-use crate::http::{HttpListener, scim};
-use crate::{raft, backup, rotation};
-use crate::grpc::cluster_service::{ClusterHandler};
-use crate::raft::{RaftStore, ReplicationHandler, Raft, RaftRuntime};
-use crate::bootstrap::{bootstrap};
-use crate::event_shipper::{EventShipper, ShippingStatus, ShippingCursor};
-use crate::grpc::guard::{GuardedHandlers, CallGuard};
-use crate::grpc::admin_handler::{AdminHandler};
-use crate::membership::{clone_detection};
-use crate::approval_expiry::{expire};
-use crate::raft::member_identity::{MemberIdentity};
-use crate::federation::node_admission::{NodeAdmission};
-use crate::local_settings::{LocalSettings};
-use crate::grpc::{listener, console};
+use crate::approval_expiry::expire;
+use crate::auth::Authenticator;
+use crate::bootstrap::bootstrap;
+use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
+use crate::federation::FederationService;
+use crate::federation::node_admission::NodeAdmission;
+use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
-use crate::auth::{Authenticator};
-use crate::rotation::{KeyRotator};
-use crate::leader::{LeaderHandle};
-use crate::ids::{IdGenerator};
-use crate::grpc::listener::{ListenerTls};
-use crate::pki::keys::{ControlPlaneKeys};
-use crate::grpc::edge_service::{EdgeHandler};
-use crate::grpc::leader_forwarding::{LeaderForwarder};
-use crate::monitoring::{NodeMonitor};
-use crate::raft::peer_connector::{PeerConnector};
-use crate::push::{ConfigPublisher};
-use crate::federation::{FederationService};
-use crate::fleet::edge_connections::{EdgeConnections};
-use crate::grpc::visibility::{DatabaseVisibility};
-use crate::notifications::{Notifier};
-
-
-
+use crate::grpc::admin_handler::AdminHandler;
+use crate::grpc::cluster_service::ClusterHandler;
+use crate::grpc::edge_service::EdgeHandler;
+use crate::grpc::guard::{CallGuard, GuardedHandlers};
+use crate::grpc::leader_forwarding::LeaderForwarder;
+use crate::grpc::listener::ListenerTls;
+use crate::grpc::visibility::DatabaseVisibility;
+use crate::grpc::{console, listener};
+use crate::http::{HttpListener, scim};
+use crate::ids::IdGenerator;
+use crate::leader::LeaderHandle;
+use crate::local_settings::LocalSettings;
+use crate::membership::clone_detection;
+use crate::monitoring::NodeMonitor;
+use crate::notifications::Notifier;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::push::ConfigPublisher;
+use crate::raft::member_identity::MemberIdentity;
+use crate::raft::peer_connector::PeerConnector;
+use crate::raft::{Raft, RaftRuntime, RaftStore, ReplicationHandler};
+use crate::rotation::KeyRotator;
+use crate::{backup, raft, rotation};
 
 pub use writ_control_core::federation::trust::TokenIssuer;
 pub use writ_control_core::fleet::workloads::WorkloadRole;
@@ -262,7 +259,8 @@ impl AppComponents {
         });
         let process = self.ids.secret("process").into_bytes();
         self.find_double(process.clone());
-        let authenticator = Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
+        let authenticator =
+            Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
             authenticator: authenticator.clone(),
             admin: admin.into(),
@@ -273,9 +271,13 @@ impl AppComponents {
         let services = Routes::new(CallGuard { handlers, relay, strangers }).prepare();
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
-            self.serve_http(http, routes);
+            let api =
+                crate::http::api::router(&services, &authenticator).map_err(StartError::Route)?;
+            self.serve_http(http, routes.merge(api));
         }
-        let server = Server::builder().http2_keepalive_interval(Some(keep_alive)).add_routes(services.clone());
+        let server = Server::builder()
+            .http2_keepalive_interval(Some(keep_alive))
+            .add_routes(services.clone());
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
             let stopped = stop.clone().cancelled_owned();

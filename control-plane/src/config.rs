@@ -34,7 +34,7 @@ pub struct ControlPlaneConfig {
     pub federated_token_valid: DurationMs,
     /// The identity provider and the first administrator of a new cluster.
     pub first_login: Option<FirstLogin>,
-    /// The HTTP listener, which serves SCIM. `None` disables it.
+    /// The HTTP listener, which serves the JSON API and SCIM. `None` disables it.
     pub http: Option<HttpConfig>,
     /// The console. `None` disables it.
     pub console: Option<ConsoleConfig>,

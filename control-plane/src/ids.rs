@@ -57,6 +57,15 @@ impl RequestDigest {
         let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize().into());
         Self { key: hex::encode(hash.finalize()), secret_seed }
     }
+
+    /// Ties the digest to the request's id if that stands for an idempotency key, which no other request may use.
+    pub(crate) fn under(mut self, request_id: &str) -> Self {
+        if request_id.starts_with(IDEMPOTENCY_PREFIX) {
+            self.key =
+                format!("{}{SCOPE_END}{}", hex::encode(Sha256::digest(request_id)), self.key);
+        }
+        self
+    }
 }
 
 /// The id of a request, with a counter of the commands that it has submitted.
@@ -97,4 +106,19 @@ impl RequestId {
         let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
         format!("{actor} {} {number}", self.0.request.key)
     }
+}
+
+const IDEMPOTENCY_PREFIX: &str = "idempotency-";
+/// The end of the part of a deduplication key that stands for an actor's idempotency key. No name contains it.
+const SCOPE_END: char = '\n';
+
+/// Returns the request id that stands for a client's idempotency key.
+pub(crate) fn idempotent_request_id(key: &[u8]) -> String {
+    format!("{IDEMPOTENCY_PREFIX}{}", hex::encode(Sha256::digest(key)))
+}
+
+/// Splits a deduplication key into its idempotency key, with its actor, and the digest of its request.
+pub(crate) fn idempotency_scope(key: &str) -> Option<(&str, &str)> {
+    let (scope, rest) = key.split_once(SCOPE_END)?;
+    Some((scope, rest.split(' ').next()?))
 }

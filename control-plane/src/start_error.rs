@@ -57,6 +57,9 @@ pub enum StartError {
     /// The keys on disk do not match the keys recorded in the log.
     #[error("the keys under {0} do not match the event log; restore both from the same backup")]
     ForeignKeys(PathBuf),
+    /// A route of the JSON API does not match the protobuf descriptors.
+    #[error("the API route {0} is invalid; this is a bug in Writ")]
+    Route(&'static str),
     /// An enrollment rule is invalid.
     #[error("invalid enrollment rule: {0}")]
     Enrollment(String),

@@ -18,6 +18,7 @@ services:
       - 127.0.0.1:7400:7400  # control plane
       - 127.0.0.1:7401:7401  # edge
       - 127.0.0.1:7403:7403  # the lake's SQL
+      - 127.0.0.1:7407:7407  # JSON API
       - 127.0.0.1:7408:7408  # console
       - 127.0.0.1:7409:7409  # MCP server
     volumes:

@@ -103,7 +103,7 @@ class Lab:
                       for place, (environment, region) in enumerate(places)]
         self.lake = Server(self, "lake", HOME, base + 2, "lake")
         # All ports of 127.0.0.1 in the range are in use, so the console and MCP have an address of their own.
-        self.console, self.mcp = f"127.0.0.200:{base}", f"127.0.0.200:{base + 1}"
+        self.console, self.mcp, self.api = (f"127.0.0.200:{base + offset}" for offset in range(3))
         self.servers = [*self.nodes, self.lake, *self.edges]
 
     # ---- addresses -------------------------------------------------------------------------------------------------
@@ -253,7 +253,7 @@ class Lab:
         node, lake, edge = self.nodes[0], self.lake, self.edges[0]
         options = {
             "control-plane": {"host_names": self.host_names(node), "lake_ingest": self.address(self.lake),
-                              "console_listen": self.console},
+                              "console_listen": self.console, "http_listen": self.api},
             "lake": {"host_names": self.host_names(lake), "control_plane": self.urls(HOME)},
             "edge": {"name": edge.name, "control_plane": self.urls(HOME), "lake_ingest": self.address(self.lake),
                      "mcp_listen": self.mcp, "console_url": f"http://{self.console}"},
@@ -343,7 +343,7 @@ class Lab:
         path = os.path.join(self.dir, "pg_service.conf")
         write_private(path, "".join(services))
         env.update(WRIT_CONTROL_PLANE=self.urls(HOME), WRIT_CONSOLE=f"http://{self.console}", PGSERVICEFILE=path,
-                   WRIT_MCP_URL=f"http://{self.mcp}/mcp", WRIT_REGIONS_DIR=self.dir)
+                   WRIT_MCP_URL=f"http://{self.mcp}/mcp", WRIT_API_URL=f"http://{self.api}/api/v1", WRIT_REGIONS_DIR=self.dir)
         env.update({f"WRIT_PID_CONTROL_PLANE_{number + 1}": self.pid(node.name) for number, node in enumerate(self.nodes)})
         write_env(os.path.join(self.dir, "dev.env"), env)
 

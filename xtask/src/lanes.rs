@@ -55,6 +55,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("tests/agents/", &[Lane::Edge]),
     ("tests/policy/", &[Lane::Edge]),
     ("tests/console/", &[Lane::Control]),
+    ("tests/api/", &[Lane::Control]),
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
     ("tests/setup/", &[Lane::Control, Lane::Lake]),
@@ -68,6 +69,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     (".github/", &[]),
     // Tests run the commands on these pages.
     ("README.md", &[Lane::Edge]),
+    ("docs/guides/api.md", &[Lane::Control]),
     ("docs/guides/agents.md", &[Lane::Edge]),
     ("docs/guides/policy", &[Lane::Edge]),
     ("docs/guides/install.md", &[Lane::Control]),

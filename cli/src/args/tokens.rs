@@ -7,6 +7,8 @@ use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
+    /// Print the token of your login, for the JSON API
+    Print,
     /// Issue a token for yourself, your agent or (as an administrator) a service
     Issue {
         /// Principal that the token is for, such as agent:copilot [default: yourself]

@@ -257,6 +257,11 @@ pub(crate) async fn token(
             };
             issue(settings, request).await
         }
+        TokenCommand::Print => {
+            let token = settings.session().await?;
+            sentence(settings.format, &token, &json!({ "token": token }));
+            Ok(CommandOutcome::Done)
+        }
         TokenCommand::List => list(settings).await,
         TokenCommand::Revoke { id, all } => revoke(settings, id, all).await,
     }

@@ -226,7 +226,7 @@ async fn start_control_plane(
         oidc_issuer: None,
         oidc_client_id: None,
         first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
-        http_listen: choices.oidc.then(|| choices.http()),
+        http_listen: Some(choices.published(choices.http())),
         http_cert_file: None,
         http_key_file: None,
         http_plaintext: choices.in_container,
@@ -393,6 +393,7 @@ impl SampleTargets<'_> {
         let mut env = EnvFile::default();
         env.set("WRIT_CONTROL_PLANE", control_plane_url(choices));
         env.set("WRIT_CONSOLE", format!("http://{}", choices.console()));
+        env.set("WRIT_API_URL", format!("http://{}/api/v1", choices.http()));
         env.set("WRIT_MCP_URL", format!("http://{}/mcp", choices.mcp()));
         env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge().port()));
         env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql().port()));

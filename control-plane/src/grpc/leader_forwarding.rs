@@ -202,7 +202,7 @@ fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) 
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    RequestDigest::of(hash)
+    RequestDigest::of(hash).under(request_id(&parts.headers).unwrap_or_default())
 }
 
 /// Returns the id that the sender assigned to the request for retries.

@@ -1,5 +1,6 @@
-//! The control plane's HTTP listeners, for SCIM and for the console.
+//! The control plane's HTTP listeners, one for the JSON API and SCIM, and one for the console.
 
+pub(crate) mod api;
 pub(crate) mod scim;
 
 use std::time::Duration;
@@ -14,18 +15,18 @@ use crate::start_error::StartError;
 pub use writ_node::http_listener::HttpConfig;
 pub(crate) use writ_node::http_listener::HttpListener;
 
-/// The maximum number of SCIM connections. A further connection evicts the oldest.
-const SCIM_CONNECTIONS_MAX: usize = 256;
+/// The maximum number of API and SCIM connections. A further connection evicts the oldest.
+const API_CONNECTIONS_MAX: usize = 256;
 /// The same limit for the console, where each browser keeps a few connections open.
 const CONSOLE_CONNECTIONS_MAX: usize = 4_096;
 /// The time from a connection's start, or its last response, to the next response.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Opens the SCIM listener and the console's listener, if they are configured.
+/// Opens the API's listener and the console's listener, if they are configured.
 pub(crate) async fn bind_all(
     config: &ControlPlaneConfig,
 ) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
-    let scim = OptionFuture::from(config.http.as_ref().map(|it| bind(it, SCIM_CONNECTIONS_MAX)))
+    let scim = OptionFuture::from(config.http.as_ref().map(|it| bind(it, API_CONNECTIONS_MAX)))
         .await
         .transpose()?;
     let console = config.console.as_ref().map(|it| bind(&it.http, CONSOLE_CONNECTIONS_MAX));

@@ -81,7 +81,9 @@ impl ScimGateway {
         match reply {
             _ if !is_known => Err(ScimError::unauthorized()),
             Ok(reply) => Ok(reply.into_inner()),
-            Err(status) if status.code() == tonic::Code::Unauthenticated => Err(ScimError::unauthorized()),
+            Err(status) if status.code() == tonic::Code::Unauthenticated => {
+                Err(ScimError::unauthorized())
+            }
             Err(status) => Err(ScimError::new(503, status.message())),
         }
     }

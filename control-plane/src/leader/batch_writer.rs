@@ -15,6 +15,7 @@ use writ_control_core::{
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
 
+use crate::ids::idempotency_scope;
 use crate::leader::log_clock::LogClock;
 use crate::leader::outcome::{CommandOutcome, SubmitError};
 use crate::raft::feature_level::PeerFeatureLevel;
@@ -75,6 +76,17 @@ struct DecidedBatch {
 impl DecidedBatch {
     /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
     fn known(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
+        if let Some((scope, digest)) = idempotency_scope(request) {
+            let applied = remembered.answered.key_starting_with(scope);
+            let earlier = self.batch.answered.iter().map(|it| &it.request).chain(&applied);
+            if earlier
+                .filter_map(|it| idempotency_scope(it))
+                .any(|it| it.0 == scope && it.1 != digest)
+            {
+                let reason = "an earlier request with this idempotency key had another path, body or token; use a new key for a new request";
+                return Some(Err(Refusal::Invalid(reason.to_owned()).into()));
+            }
+        }
         let is_it = |(waiting, _): &&(QueuedCommand, CommandResult)| {
             waiting.request.as_deref() == Some(request)
         };

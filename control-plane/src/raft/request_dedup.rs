@@ -3,7 +3,7 @@
 //! A caller that gets no reply because the leader failed retries on another node. Every node keeps
 //! the results of recent commands with its log, so that each command takes effect once.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ pub struct DedupCache(Arc<Mutex<DedupCacheState>>);
 
 #[derive(Debug, Default)]
 struct DedupCacheState {
-    by_request: HashMap<String, DedupEntry>,
+    by_request: BTreeMap<String, DedupEntry>,
     /// The request keys, oldest first.
     order: VecDeque<String>,
 }
@@ -42,6 +42,16 @@ impl DedupCache {
     #[must_use]
     pub fn get(&self, request: &str) -> Option<DedupEntry> {
         self.0.lock().by_request.get(request).cloned()
+    }
+
+    /// Returns the key of an applied request that starts with `prefix`.
+    pub(crate) fn key_starting_with(&self, prefix: &str) -> Option<String> {
+        let kept = self.0.lock();
+        kept.by_request
+            .range(prefix.to_owned()..)
+            .next()
+            .map(|it| it.0.clone())
+            .filter(|it| it.starts_with(prefix))
     }
 
     pub(super) fn add(&self, answers: &[DedupEntry]) {

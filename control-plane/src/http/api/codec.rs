@@ -1,0 +1,88 @@
+//! Encodes and decodes messages whose type is known only from a descriptor.
+
+use bytes::BufMut;
+use prost::Message;
+use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage, SerializeOptions, Value};
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+/// The codec of a call whose replies have this type.
+#[derive(Clone)]
+pub(super) struct DynamicCodec(pub(super) MessageDescriptor);
+
+impl Codec for DynamicCodec {
+    type Encode = DynamicMessage;
+    type Decode = DynamicMessage;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for DynamicCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, message: DynamicMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&canonical_bytes(&message));
+        Ok(())
+    }
+}
+
+impl Decoder for DynamicCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn decode(&mut self, input: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
+        DynamicMessage::decode(self.0.clone(), input)
+            .map(Some)
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// Encodes equal messages as equal bytes, by which a retry is recognized. The library writes maps in random order.
+pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (field, value) in message.fields() {
+        let alone = |value| {
+            let mut part = DynamicMessage::new(message.descriptor());
+            part.set_field(&field, value);
+            part.encode_to_vec()
+        };
+        if let Value::Map(map) = value {
+            let mut entries: Vec<_> =
+                map.clone().into_iter().map(|entry| alone(Value::Map([entry].into()))).collect();
+            entries.sort();
+            out.extend(entries.concat());
+        } else if field.kind().as_message().is_some() {
+            for inner in value
+                .as_list()
+                .unwrap_or(std::slice::from_ref(value))
+                .iter()
+                .filter_map(Value::as_message)
+            {
+                prost::encoding::bytes::encode(field.number(), &canonical_bytes(inner), &mut out);
+            }
+        } else {
+            out.extend(alone(value.clone()));
+        }
+    }
+    out
+}
+
+/// Converts a reply. Fields keep their names and their default values, and all integers are numbers.
+pub(super) fn to_json(message: &DynamicMessage) -> Result<serde_json::Value, Status> {
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .skip_default_fields(false)
+        .stringify_64_bit_integers(false);
+    message
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .map_err(|error| Status::internal(error.to_string()))
+}

@@ -1,0 +1,195 @@
+//! Serves the JSON API under `/api/v1`.
+//!
+//! Each request becomes a call to this node's own gRPC service, which authorizes it and forwards it to the leader. The
+//! API therefore has no rights and no rules of its own.
+
+mod codec;
+mod endpoint;
+mod openapi;
+mod pages;
+mod problem;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{FromRequestParts, RawPathParams, Request};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, get, on};
+use axum::{Json, Router};
+use codec::{DynamicCodec, to_json};
+use endpoint::ApiEndpoint;
+use openapi::{IDEMPOTENCY_KEY_BYTES_MAX, PREFIX, STREAM_MEDIA_TYPE};
+use pages::PageRequest;
+use problem::ApiProblem;
+use prost_reflect::DynamicMessage;
+use serde_json::json;
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+use tonic::{Status, Streaming};
+use writ_node::idempotent_retry::REQUEST_HEADER;
+use writ_proto::GRPC_MESSAGE_BYTES_MAX;
+
+use crate::auth::{Authenticator, PresentedCredentials};
+use crate::ids::idempotent_request_id;
+
+/// A silent stream gets an empty line this often, because the listener and proxies close idle connections.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+
+struct RouteHandler {
+    endpoint: ApiEndpoint,
+    services: Routes,
+    authenticator: Authenticator,
+}
+
+/// Returns the API's routes. Fails with the id of a route that is wrong in the table.
+pub(crate) fn router(
+    services: &Routes,
+    authenticator: &Authenticator,
+) -> Result<Router, &'static str> {
+    let endpoints = endpoint::all()?;
+    let document = Bytes::from(openapi::document(&endpoints).to_string());
+    let mut router = Router::new()
+        .route("/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], document)));
+    for endpoint in endpoints {
+        let route = endpoint.route;
+        let verb = route
+            .verb
+            .parse::<Method>()
+            .ok()
+            .and_then(|it| MethodFilter::try_from(it).ok())
+            .ok_or(route.id)?;
+        let handler = Arc::new(RouteHandler {
+            endpoint,
+            services: services.clone(),
+            authenticator: authenticator.clone(),
+        });
+        let answer = move |request| async move {
+            ([(header::CACHE_CONTROL, "no-store")], handler.answer(request).await)
+        };
+        router = router.route(route.path, on(verb, answer));
+    }
+    let unknown = |status, code| {
+        move || async move {
+            ApiProblem::new(
+                status,
+                code,
+                format!("there is no such operation; {PREFIX}/openapi.json lists them"),
+            )
+        }
+    };
+    let router = router.fallback(unknown(StatusCode::NOT_FOUND, "not_found"));
+    Ok(Router::new().nest(
+        PREFIX,
+        router.method_not_allowed_fallback(unknown(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method_not_allowed",
+        )),
+    ))
+}
+
+/// Returns the headers that are passed on. A cookie never is, and a client cannot set this cluster's own headers.
+fn metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
+    let mut passed: HeaderMap = headers
+        .get(header::AUTHORIZATION)
+        .map(|it| (header::AUTHORIZATION, it.clone()))
+        .into_iter()
+        .collect();
+    if let Some(key) = headers.get("idempotency-key") {
+        let id = idempotent_request_id(key.as_bytes())
+            .parse()
+            .ok()
+            .filter(|_| (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()));
+        let invalid = || {
+            ApiProblem::invalid(format!(
+                "Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+            ))
+        };
+        passed.insert(REQUEST_HEADER, id.ok_or_else(invalid)?);
+    }
+    Ok(MetadataMap::from_headers(passed))
+}
+
+async fn read_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Bytes, ApiProblem> {
+    let too_large =
+        |_| Status::out_of_range(format!("the body exceeds the limit of {bytes_max} bytes"));
+    let body = axum::body::to_bytes(body, bytes_max).await.map_err(too_large)?;
+    let media_type =
+        headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()?.split(';').next());
+    if body.is_empty()
+        || media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json"))
+    {
+        return Ok(body);
+    }
+    Err(ApiProblem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "unsupported_media_type",
+        "send the body with `Content-Type: application/json`",
+    ))
+}
+
+impl RouteHandler {
+    async fn answer(&self, request: Request) -> Result<Response, ApiProblem> {
+        let ApiEndpoint { operation, route, method, .. } = &self.endpoint;
+        let (mut head, body) = request.into_parts();
+        let presented =
+            PresentedCredentials { metadata: metadata(&head.headers)?, certificate: None };
+        let size = self
+            .authenticator
+            .size_limit(operation, self.authenticator.authenticate(operation, &presented))?;
+        let body = read_body(&head.headers, body, size.bytes()).await?;
+        let path = RawPathParams::from_request_parts(&mut head, &())
+            .await
+            .map_err(|error| ApiProblem::invalid(error.body_text()))?;
+        let mut query: BTreeMap<_, _> =
+            url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes())
+                .into_owned()
+                .collect();
+        let page = route.list.map(|_| PageRequest::take(&mut query)).transpose()?;
+        let message =
+            self.endpoint.message(path.iter().map(|it| it.1.to_owned()).collect(), query, &body)?;
+
+        let request = tonic::Request::from_parts(presented.metadata, Default::default(), message);
+        let path = operation
+            .path()
+            .parse()
+            .map_err(|_| Status::internal("the method has no valid path"))?;
+        let mut client = tonic::client::Grpc::new(self.services.clone())
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        if method.is_server_streaming() {
+            return Ok(lines(
+                client
+                    .server_streaming(request, path, DynamicCodec(method.output()))
+                    .await?
+                    .into_inner(),
+            ));
+        }
+        let mut reply =
+            client.unary(request, path, DynamicCodec(method.output())).await?.into_inner();
+        let next = page.zip(route.list).map(|(page, list)| page.cut(&mut reply, list));
+        let mut reply = to_json(&reply)?;
+        if let Some((reply, next)) = reply.as_object_mut().zip(next) {
+            reply.insert("next_page_token".to_owned(), next.into());
+        }
+        Ok(Json(reply).into_response())
+    }
+}
+
+/// Sends each message as one line. If the stream fails, its last line is `{"error": PROBLEM}`.
+fn lines(messages: Streaming<DynamicMessage>) -> Response {
+    let lines = futures::stream::unfold(Some(messages), async |messages| {
+        let mut messages = messages?;
+        let (line, rest) = match tokio::time::timeout(KEEP_ALIVE_EVERY, messages.message()).await {
+            Err(_) => (String::new(), Some(messages)),
+            Ok(next) => match next.transpose()?.and_then(|it| to_json(&it)) {
+                Ok(value) => (value.to_string(), Some(messages)),
+                Err(status) => (json!({"error": ApiProblem::from(status)}).to_string(), None),
+            },
+        };
+        Some((Ok::<_, Infallible>(line + "\n"), rest))
+    });
+    ([(header::CONTENT_TYPE, STREAM_MEDIA_TYPE)], Body::from_stream(lines)).into_response()
+}

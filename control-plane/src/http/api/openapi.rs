@@ -1,0 +1,220 @@
+//! Generates the OpenAPI document from the routes and the descriptors.
+
+use std::collections::BTreeMap;
+
+use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
+use serde_json::{Value, json};
+
+use super::endpoint::ApiEndpoint;
+use super::pages::{PAGE_ITEMS, PAGE_ITEMS_MAX};
+use super::problem;
+use crate::operations::Credential;
+
+pub(super) const PREFIX: &str = "/api/v1";
+pub(super) const STREAM_MEDIA_TYPE: &str = "application/x-ndjson";
+pub(super) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+const ERROR_STATUSES: [&str; 11] =
+    ["400", "401", "403", "404", "409", "413", "415", "429", "500", "503", "504"];
+
+/// Returns the whole document.
+pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
+    let (mut schemas, mut paths) = (SchemaSet::default(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    for endpoint in endpoints {
+        paths
+            .entry(endpoint.route.path)
+            .or_default()
+            .insert(endpoint.route.verb.to_lowercase(), schemas.operation(endpoint));
+    }
+    let text = |description: &str| json!({"type": "string", "description": description});
+    let fields = json!({
+        "title": text("The name of the HTTP status."),
+        "status": {"type": "integer", "description": "The HTTP status."},
+        "code": text("The kind of error, for programs."),
+        "detail": text("The cause and the next step, for people."),
+        "approval": text("With `approval_required`: the ID of the request."),
+    });
+    let error = schemas.add("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Writ API", "version": "1"},
+        "servers": [{"url": PREFIX}],
+        "security": [{"token": []}],
+        "paths": paths,
+        "components": {
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "responses": {"Problem": {"description": "An error.", "content": {problem::MEDIA_TYPE: {"schema": error}}}},
+            "schemas": schemas.0,
+        },
+    })
+}
+
+/// Returns the comment of the definition at `path` as one line.
+fn comment(file: &FileDescriptor, path: &[i32]) -> String {
+    let mut locations =
+        file.file_descriptor_proto().source_code_info.iter().flat_map(|it| &it.location);
+    let texts = locations
+        .find(|it| it.path == path)
+        .map(|it| [it.leading_comments(), it.trailing_comments()]);
+    texts.into_iter().flatten().flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
+}
+
+fn with(mut object: Value, key: &str, value: Option<impl Into<Value>>) -> Value {
+    if let Some((object, value)) = object.as_object_mut().zip(value) {
+        object.insert(key.to_owned(), value.into());
+    }
+    object
+}
+
+fn described(schema: Value, text: &str) -> Value {
+    with(schema, "description", Some(text.trim()).filter(|it| !it.is_empty()))
+}
+
+fn parameter(place: &str, name: &str, schema: &Value) -> Value {
+    json!({"in": place, "name": name, "required": place == "path", "schema": schema})
+}
+
+/// The named schemas that the operations use.
+#[derive(Default)]
+struct SchemaSet(BTreeMap<String, Value>);
+
+impl SchemaSet {
+    /// Adds a schema, and returns a reference to it.
+    fn add(&mut self, name: &str, schema: Value) -> Value {
+        self.0.insert(name.to_owned(), schema);
+        json!({"$ref": format!("#/components/schemas/{name}")})
+    }
+
+    fn operation(&mut self, endpoint: &ApiEndpoint) -> Value {
+        let ApiEndpoint { operation, route, method, input, other_fields, .. } = endpoint;
+        let (summary, more) = route.description.split_once('.').unwrap_or_default();
+        let groups = operation
+            .groups
+            .filter(|it| !it.is_empty())
+            .map(|it| format!(" For `{}`.", it.join("`, `")));
+        let next = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
+        let reply = self.message(&method.output(), route.list.map(|_| next));
+        let (media_type, text) = if method.is_server_streaming() {
+            (STREAM_MEDIA_TYPE, "One object on each line.")
+        } else {
+            ("application/json", "Success.")
+        };
+        let mut responses = BTreeMap::from(
+            ERROR_STATUSES.map(|it| (it, json!({"$ref": "#/components/responses/Problem"}))),
+        );
+        responses.insert(
+            "200",
+            json!({"description": text, "content": {media_type: {"schema": reply}}}),
+        );
+        let body = endpoint.has_body().then(|| {
+            let schema = if endpoint.path_fields.is_empty() {
+                self.message(input, None)
+            } else {
+                self.object(other_fields.iter().cloned(), None)
+            };
+            json!({"required": true, "content": {"application/json": {"schema": schema}}})
+        });
+        let object = json!({
+            "operationId": route.id,
+            "tags": [route.path.split('/').nth(1)],
+            "summary": summary,
+            "parameters": self.parameters(endpoint),
+            "responses": responses,
+        });
+        let object = with(
+            object,
+            "security",
+            (operation.credential == Credential::InMessage).then(|| json!([])),
+        );
+        described(
+            with(object, "requestBody", body),
+            &(more.to_owned() + &groups.unwrap_or_default()),
+        )
+    }
+
+    fn parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
+        let mut all: Vec<_> = endpoint
+            .path_fields
+            .iter()
+            .map(|(name, field)| parameter("path", name, &self.kind(&field.kind())))
+            .collect();
+        if !endpoint.has_body() {
+            all.extend(
+                endpoint
+                    .other_fields
+                    .iter()
+                    .map(|it| parameter("query", it.name(), &self.field(it))),
+            );
+        }
+        if endpoint.route.list.is_some() {
+            let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": PAGE_ITEMS});
+            all.extend([
+                parameter("query", "page_size", &size),
+                parameter("query", "page_token", &json!({"type": "string"})),
+            ]);
+        }
+        if endpoint.route.verb != "GET" {
+            all.push(parameter(
+                "header",
+                "Idempotency-Key",
+                &json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX}),
+            ));
+        }
+        all
+    }
+
+    fn object(
+        &mut self,
+        fields: impl Iterator<Item = FieldDescriptor>,
+        page_token: Option<Value>,
+    ) -> Value {
+        let properties = fields.map(|it| (it.name().to_owned(), self.field(&it))).collect();
+        json!({"type": "object", "properties": with(properties, "next_page_token", page_token), "additionalProperties": false})
+    }
+
+    fn message(&mut self, message: &MessageDescriptor, page_token: Option<Value>) -> Value {
+        let mut text = comment(&message.parent_file(), message.path());
+        for choice in message.oneofs().filter(|it| it.fields().len() > 1) {
+            let names: Vec<_> = choice.fields().map(|it| it.name().to_owned()).collect();
+            text += &format!(" It has one of `{}`.", names.join("`, `"));
+        }
+        let schema = described(self.object(message.fields(), page_token), &text);
+        self.add(message.name(), schema)
+    }
+
+    fn field(&mut self, field: &FieldDescriptor) -> Value {
+        let schema = match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                json!({"type": "object", "additionalProperties": self.kind(&entry.map_entry_value_field().kind())})
+            }
+            kind if field.is_list() => json!({"type": "array", "items": self.kind(&kind)}),
+            kind => self.kind(&kind),
+        };
+        described(schema, &comment(&field.parent_file(), field.path()))
+    }
+
+    fn kind(&mut self, kind: &Kind) -> Value {
+        match kind {
+            Kind::Double | Kind::Float => json!({"type": "number"}),
+            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+                json!({"type": "integer", "format": "int32"})
+            }
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+                json!({"type": "integer", "format": "int64"})
+            }
+            Kind::Uint32 | Kind::Fixed32 => {
+                json!({"type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX})
+            }
+            Kind::Uint64 | Kind::Fixed64 => {
+                json!({"type": "integer", "format": "uint64", "minimum": 0})
+            }
+            Kind::Bool => json!({"type": "boolean"}),
+            Kind::String => json!({"type": "string"}),
+            Kind::Bytes => json!({"type": "string", "format": "byte"}),
+            Kind::Message(message) => self.message(message, None),
+            Kind::Enum(choices) => {
+                let names: Vec<_> = choices.values().map(|it| it.name().to_owned()).collect();
+                self.add(choices.name(), json!({"type": "string", "enum": names}))
+            }
+        }
+    }
+}
