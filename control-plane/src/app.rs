@@ -342,6 +342,7 @@ impl AppComponents {
             lines,
             publisher,
             store: Arc::clone(&self.store),
+            data_dir: self.config.data_dir.as_path().into(),
             own_host_names: if self.config.shares_host {
                 Vec::new()
             } else {

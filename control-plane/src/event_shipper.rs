@@ -217,7 +217,8 @@ impl EventShipper {
                     self.recorded();
                 }
             }
-            let head = log_head::sign(&self.stream.source, last, &self.nodes.keys.config);
+            let head =
+                log_head::sign(&self.stream.source, last, &self.nodes.keys.get().current.config);
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
             match kept.map_err(|_| "the lake does not answer".to_owned())? {
                 // Older lakes do not support reading events back, and store no signed head.

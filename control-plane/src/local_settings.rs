@@ -31,6 +31,6 @@ impl LocalSettings {
 
     /// Returns the time of the newest backup made on this node or on a peer, or 0 if there is none.
     pub(crate) fn last_backup_micros(&self, leader: &LeaderHandle) -> i64 {
-        crate::last_backup::last_backup(&self.data_dir).0.max(leader.contact().last_backup().0)
+        crate::marker_files::last_backup(&self.data_dir).0.max(leader.contact().last_backup().0)
     }
 }

@@ -357,6 +357,7 @@ impl ConfigFollower {
         message: Option<FromControl>,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
+        self.expect_key(message.as_ref())?;
         let mut is_newest = false;
         let answer = match message {
             Some(FromControl::Snapshot(snapshot)) => {
@@ -407,6 +408,20 @@ impl ConfigFollower {
             }
         };
         self.confirm(answer, is_newest, send).await
+    }
+
+    /// Ends the connection if a configuration has a new signing key. The renewal before the next connection brings that key.
+    fn expect_key(&mut self, message: Option<&FromControl>) -> Result<(), String> {
+        let signed = match message {
+            Some(FromControl::Snapshot(snapshot)) => &snapshot.signed,
+            Some(FromControl::Delta(delta)) => &delta.signed,
+            _ => return Ok(()),
+        };
+        if signed.as_ref().is_some_and(|it| it.key_id != self.identity.borrow().config_key_id) {
+            self.renew_at = Timestamp::default();
+            return Err("its keys were rotated".to_owned());
+        }
+        Ok(())
     }
 
     /// Passes a revocation to the node, unless the configuration that contains it has already
@@ -530,6 +545,7 @@ impl ConfigFollower {
             Ok(fresh) => {
                 // A clock that is weeks ahead must not cause a renewal on every heartbeat.
                 self.renew_at = fresh.renew_at().max(now.plus(RENEW_AGAIN_AFTER));
+                self.store.trust(&fresh.config_key_id, &fresh.config_key);
                 self.identity.send_replace(Arc::new(fresh));
                 return true;
             }

@@ -216,6 +216,11 @@ impl ConfigStore {
         }
     }
 
+    /// Replaces the trusted key after a rotation. The stored configuration stays.
+    pub fn trust(&mut self, key_id: &str, key: &[u8]) {
+        (self.key_id, self.key) = (key_id.to_owned(), key.to_vec());
+    }
+
     /// Returns the current epoch, or 0 if the store is empty.
     #[must_use]
     pub fn epoch(&self) -> Epoch {

@@ -101,6 +101,14 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         without_lake: bool,
     },
+    /// Declare that this control plane node was started from an older copy of its data
+    ///
+    /// For a day, it then recovers policies and restrictions from the edges. `restore` does this by itself.
+    DeclareRestore {
+        /// Configuration file of the control plane node [default: /etc/writ/control-plane.toml]
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
     /// Print the event log
     Events {
         /// Sequence number of the first event to print

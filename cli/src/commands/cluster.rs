@@ -77,6 +77,7 @@ pub(crate) async fn run(
             )
             .await
         }
+        ClusterCommand::DeclareRestore { config } => backups::declare(settings, config.as_deref()),
         ClusterCommand::Events { from, follow } => events(settings, from, follow).await,
     }
 }

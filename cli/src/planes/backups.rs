@@ -132,3 +132,23 @@ pub(crate) async fn restore(
 ) -> Result<CommandOutcome> {
     Err(super::startup::absent("control-plane"))
 }
+
+/// Declares that the control plane on this machine was started from an older copy.
+#[cfg(feature = "control-plane")]
+pub(crate) fn declare(settings: &ClientSettings, config: Option<&Path>) -> Result<CommandOutcome> {
+    let ControlPlaneFile { data_dir, .. } = super::load_or_standard(config)?;
+    crate::setup::layout::check_owner(&data_dir)?;
+    writ_control_plane::backup::declare_restore(&data_dir)
+        .map_err(|error| crate::failure::file(&data_dir, error))?;
+    let text = "the restore is declared; for a day, this node recovers the newer configuration of the edges";
+    crate::output::sentence(settings.format, text, &serde_json::json!({ "declared": true }));
+    Ok(CommandOutcome::Done)
+}
+
+#[cfg(not(feature = "control-plane"))]
+pub(crate) fn declare(
+    _settings: &ClientSettings,
+    _config: Option<&Path>,
+) -> Result<CommandOutcome> {
+    Err(super::startup::absent("control-plane"))
+}

@@ -16,6 +16,10 @@ const NODES_ARE_HEARD_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The reason recorded for approvals that a restore cancels.
 const REASON: &str = "the control plane was restored from an older copy; ask again";
 
+/// The problem that the cluster's status shows until a restore is declared. The log stores this text, and `was_restored`
+/// compares it.
+pub const UNDECLARED: &str = "a node has a newer configuration than this log, and gets no updates; if you started the control plane from an older copy, run `writ cluster declare-restore` on its machines; otherwise rotate the keys and remove the node";
+
 /// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldConfigVersion {
@@ -59,6 +63,35 @@ pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersi
     held.epoch > state.epoch || is_another || held.event.is_some_and(says_more)
 }
 
+/// Returns true if `held` would change the log although no restore is declared. Anybody with a copy of the keys could
+/// have signed it (C6).
+#[must_use]
+pub fn needs_declaration(state: &ControlState, at: Timestamp, held: HeldConfigVersion) -> bool {
+    is_news(state, at, held) && lately(state, at).is_none()
+}
+
+/// Returns the events for the first sign that the log is an older copy. They only reduce access.
+pub(crate) fn node_ahead(
+    state: &ControlState,
+    at: Timestamp,
+    node: &writ_model::EdgeId,
+    held: HeldConfigVersion,
+    is_declared: bool,
+) -> Vec<Event> {
+    let reported = Event::RecordsDiverged { name: node.clone(), reason: UNDECLARED.to_owned() };
+    match is_declared {
+        _ if !needs_declaration(state, at, held) => Vec::new(),
+        true => restored(state),
+        false if state.log.diverged.as_deref() == Some(UNDECLARED) => Vec::new(),
+        false => [reported].into_iter().chain(given_ends(state)).collect(),
+    }
+}
+
+/// Returns the events of a declared restore that has lost events.
+pub(crate) fn restored(state: &ControlState) -> Vec<Event> {
+    [Event::LogRestored {}].into_iter().chain(given_ends(state)).collect()
+}
+
 /// Returns events that end all open approvals, temporary access, invitations and join tokens. Any of them may have
 /// been used, denied or revoked after the backup. The same holds for the overlap of a key rotation.
 pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
@@ -90,6 +123,7 @@ pub(crate) fn unused_secrets_end(state: &ControlState) -> Vec<Event> {
 pub(crate) fn was_restored(state: &mut ControlState, at: Timestamp) {
     // These invitations may have been used since the backup.
     state.log.nodes.invitations = PersistentMap::default();
+    state.log.diverged.take_if(|reason| reason == UNDECLARED);
     state.log.lost = Some(LostEvents { event: EventSeq(0), since: at });
 }
 

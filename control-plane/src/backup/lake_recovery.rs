@@ -106,7 +106,8 @@ impl LakeEventReader {
         let request = v1::ReadBackRequest { source: source.to_owned(), after };
         let mut replies = logs.read_back(request).await?.into_inner();
         let first = replies.next().await.transpose()?;
-        let head = first.and_then(|reply| log_head::proven(&reply.head?, &keys.config));
+        let head =
+            first.and_then(|reply| log_head::proven(&reply.head?, &keys.get().current.config));
         Ok(Self { end, head: head.unwrap_or_default(), replies })
     }
 
@@ -132,6 +133,17 @@ impl LakeEventReader {
         while let Some(reply) = self.replies.next().await {
             if let Some(first) = reply?.records.first() {
                 return Ok(following(self.end, first).is_some());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if the unproven events rotate the keys. Their head then has a key that the backup lacks.
+    async fn rotates_keys(&mut self) -> Result<bool, RecoveryStop> {
+        let rotates = |it: &v1::FramedRecord| matches!(Record::decode(&it.record), Ok(Record { body: RecordBody::ControlEvent(event), .. }) if event.kind == "keys_rotated");
+        while let Some(reply) = self.replies.next().await {
+            if reply?.records.iter().any(rotates) {
+                return Ok(true);
             }
         }
         Ok(false)
@@ -196,6 +208,14 @@ pub(super) async fn take_back(
         }
         let mut later = LakeEventReader::ask(&mut logs, &source, end, &nodes.keys).await?;
         let is_doubtful = later.head.0 < EventSeq(first) && later.goes_on().await?;
+        if is_doubtful
+            && LakeEventReader::ask(&mut logs, &source, end, &nodes.keys)
+                .await?
+                .rotates_keys()
+                .await?
+        {
+            return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
+        }
         let mut last = end.links;
         loop {
             match later.next().await {

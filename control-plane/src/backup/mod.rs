@@ -19,7 +19,7 @@ mod file_format;
 mod lake_recovery;
 mod restore;
 
-pub use crate::last_backup::note_backup;
+pub use crate::marker_files::{declare_restore, note_backup};
 pub use file_format::{InvalidRecoveryKey, RecoveryKey, RecoveryKeyName, SealError};
 use file_format::{PartOpener, PartSealer, RecoveryPublicKey};
 pub use lake_recovery::{LakeEndpoint, UnprovenEvents};

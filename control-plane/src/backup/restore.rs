@@ -238,7 +238,9 @@ pub async fn restore(
     drop(store);
     target.finish()?;
     // The restore is complete. Without this file, `writ doctor` only asks for a backup.
-    let _ = crate::last_backup::note_backup_at(data_dir, made_at);
+    let _ = crate::marker_files::note_backup_at(data_dir, made_at);
+    // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
+    let _ = crate::marker_files::declare_restore(data_dir);
     let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
     Ok(RestoreSummary { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
 }

@@ -1,6 +1,7 @@
 //! The subscription of one edge or lake: receives its reports and keeps its configuration up to
 //! date.
 
+use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tonic::{Status, Streaming};
 use writ_control_core::fleet::reconcile::missing;
 use writ_control_core::{
     ActorName, Command, ControlState, EventHash, FleetNode, HeldConfigVersion, NodeDrain, NodeKind,
-    fleet,
+    fleet, restore,
 };
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
@@ -26,6 +27,7 @@ use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, NodeReporter, not_enrolled};
 use crate::leader::LeaderHandle;
 use crate::leader::refusal_log::shortened;
+use crate::marker_files::is_restore_declared;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
 use crate::raft::RaftStore;
@@ -71,6 +73,8 @@ struct SubscriptionProgress {
     /// The node's proven position, if it is ahead of this control plane's log. No configuration is
     /// sent until the node has uploaded its own.
     ahead: Option<HeldConfigVersion>,
+    /// True if that position is not accepted, because nobody has declared a restore.
+    awaits_declaration: bool,
     /// The time at which a rejected set is offered again.
     offer_again_at: Option<Timestamp>,
     /// The last drain order sent, or `None` if nothing has been sent yet.
@@ -91,6 +95,7 @@ pub(crate) struct Subscription {
     lines: Arc<EdgeConnections>,
     publisher: Arc<ConfigPublisher>,
     store: Arc<RaftStore>,
+    data_dir: Arc<Path>,
     feed: watch::Receiver<ConfigFeed>,
     sender: FrameSender,
     told: SubscriptionProgress,
@@ -106,6 +111,7 @@ pub(crate) struct SubscriptionServices<'s> {
     pub(crate) lines: &'s Arc<EdgeConnections>,
     pub(crate) publisher: &'s Arc<ConfigPublisher>,
     pub(crate) store: &'s Arc<RaftStore>,
+    pub(crate) data_dir: &'s Arc<Path>,
 }
 
 impl Subscription {
@@ -122,6 +128,7 @@ impl Subscription {
             lines: Arc::clone(service.lines),
             publisher: Arc::clone(service.publisher),
             store: Arc::clone(service.store),
+            data_dir: Arc::clone(service.data_dir),
             feed: service.publisher.subscribe(who.environment.as_ref()),
             who,
             sender,
@@ -172,6 +179,7 @@ impl Subscription {
                 connected.hello(hello, self.leader.now());
                 self.push().await
             }
+            FromEdge::Known(_) if self.told.awaits_declaration => Some(()),
             FromEdge::Known(known) => {
                 self.take_known(known).await;
                 self.push().await
@@ -198,6 +206,10 @@ impl Subscription {
         };
         let Some(ahead) = self.ahead(&proven) else { return };
         self.told.oldest = self.told.oldest.max(Epoch(ahead.epoch.0.saturating_add(1)));
+        if !self.may_adopt(ahead).await {
+            (self.told.ahead, self.told.awaits_declaration) = (Some(ahead), true);
+            return;
+        }
         if !says_all {
             self.pass_epoch(ahead, None).await;
             return;
@@ -205,6 +217,21 @@ impl Subscription {
         self.told.ahead = Some(ahead);
         // Epoch 0 prompts the node to upload its configuration.
         let _ = self.tell_alive(Epoch(0)).await;
+    }
+
+    /// Returns false if the node's newer configuration must wait until an operator declares a restore.
+    async fn may_adopt(&self, held: HeldConfigVersion) -> bool {
+        let (node, is_declared) =
+            (&self.who.name, is_restore_declared(&self.data_dir, self.leader.now()));
+        let command = fleet::FleetCommand::NoteNodeAhead { node: node.clone(), held, is_declared };
+        if let Err(error) = self.leader.submit(ActorName::System, command.into()).await {
+            tracing::warn!(%node, %error, "could not record that a node is ahead of the log");
+        }
+        let waits = restore::needs_declaration(&self.leader.state(), self.leader.log_time(), held);
+        if waits {
+            tracing::error!(%node, "{}", restore::UNDECLARED);
+        }
+        !waits
     }
 
     /// Returns the node's position if it holds a set that this control plane signed but the log
@@ -225,7 +252,8 @@ impl Subscription {
 
     /// Handles the configuration uploaded by a node that is ahead of the log.
     async fn take_known(&mut self, known: v1::Snapshot) {
-        let signer = &self.keys.config;
+        let keys = self.keys.get();
+        let signer = keys.config_key(known.signed.as_ref().map_or("", |it| &it.key_id));
         let mut store =
             ConfigStore::new(self.who.environment.as_ref(), &signer.id, &signer.public());
         // Verify that this control plane signed it. That is slow for a large configuration.
@@ -328,7 +356,12 @@ impl Subscription {
             let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
             let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
             silence.reset(now + every + ALIVE_LEEWAY);
-            self.tell_alive(state.epoch).await?;
+            // E5: a node with another history must not take an equal epoch for a confirmation.
+            self.tell_alive(if self.told.ahead.is_some() { Epoch(0) } else { state.epoch }).await?;
+        }
+        if self.told.awaits_declaration && is_restore_declared(&self.data_dir, self.leader.now()) {
+            // The node connects again, and repeats its hello.
+            return None;
         }
         if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
             self.told.offer_again_at = None;

@@ -38,6 +38,7 @@ pub(crate) struct EdgeHandler {
     pub(crate) lines: Arc<EdgeConnections>,
     pub(crate) publisher: Arc<ConfigPublisher>,
     pub(crate) store: Arc<RaftStore>,
+    pub(crate) data_dir: Arc<std::path::Path>,
     pub(crate) own_host_names: Vec<String>,
     pub(crate) ids: IdGenerator,
     pub(crate) stop: CancellationToken,
@@ -65,8 +66,9 @@ impl EdgeHandler {
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
-        let Self { leader, keys, fleet, lines, publisher, store, .. } = self;
-        let services = SubscriptionServices { leader, keys, fleet, lines, publisher, store };
+        let Self { leader, keys, fleet, lines, publisher, store, data_dir, .. } = self;
+        let services =
+            SubscriptionServices { leader, keys, fleet, lines, publisher, store, data_dir };
         let subscription = Subscription::new(&services, who, sender);
         let stop = self.stop.clone();
         let incoming = request.into_inner();
@@ -122,8 +124,8 @@ impl EdgeHandler {
             certificate_pem,
             ca_pem: keys.trusted_pem.clone(),
             expires_at_micros: expires_at.0,
-            config_key_id: self.keys.config.id.clone(),
-            config_key: self.keys.config.public(),
+            config_key_id: keys.current.config.id.clone(),
+            config_key: keys.current.config.public(),
             event: event.0,
             key_version: keys.version(),
         }

@@ -2,10 +2,9 @@
 //!
 //! | File | Content |
 //! |---|---|
-//! | `ca.pem`, `ca.key`, `token.seed`, `vault.seed` | The generation of keys from the first start |
+//! | `ca.pem`, `ca.key`, `token.seed`, `config.seed`, `vault.seed` | The generation of keys from the first start |
 //! | `token-ID.json` | A generation from a rotation, named after its token key |
 //! | `in-use.json` | The roles of the generations. It is absent until the first rotation |
-//! | `config.seed` | The key that signs configurations. It is never rotated |
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -95,6 +94,8 @@ pub(crate) struct KeyGeneration {
     pub(crate) ca: CertificateAuthority,
     /// Signs tokens. Its id also identifies the generation.
     pub(crate) token: SigningKey,
+    /// Signs configurations and log heads.
+    pub(crate) config: SigningKey,
     /// The seed of the encryption keys.
     pub(super) vault_seed: Secret<KeySeed>,
 }
@@ -106,6 +107,8 @@ struct StoredGeneration {
     ca_key: String,
     cross_certificates: Vec<String>,
     token_seed: KeySeed,
+    /// Absent in a generation from an earlier version, which kept the first key.
+    config_seed: Option<KeySeed>,
     vault_seed: KeySeed,
 }
 
@@ -156,14 +159,15 @@ impl KeyGeneration {
             ca_certificate,
             ca_key,
             token_seed: new_seed(random),
+            config_seed: Some(new_seed(random)),
             vault_seed: new_seed(random),
         };
         serde_json::to_vec(&stored).map(Secret::new).map_err(|e| CaError::Authority(e.to_string()))
     }
 
-    /// Parses the storage format. Errors name `path`.
+    /// Parses the storage format, for the key directory `dir`. Errors name `path`.
     pub(super) fn parse(
-        path: &Path,
+        (dir, path): (&Path, &Path),
         bytes: &[u8],
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
@@ -172,6 +176,10 @@ impl KeyGeneration {
         Ok(Self {
             ca: ca?.with_cross_certificates(stored.cross_certificates),
             token: SigningKey::new("token", &stored.token_seed, path)?,
+            config: match stored.config_seed {
+                Some(seed) => SigningKey::new("config", &seed, path)?,
+                None => signing_key(dir, "config", random)?,
+            },
             vault_seed: Secret::new(stored.vault_seed),
         })
     }
@@ -194,7 +202,7 @@ impl KeyGeneration {
             let path = entry.map_err(failed)?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.starts_with("token-") && path.extension().is_some_and(|end| end == "json") {
-                all.push(Self::parse(&path, &read(&path)?.unwrap_or_default(), random)?);
+                all.push(Self::parse((dir, &path), &read(&path)?.unwrap_or_default(), random)?);
             }
         }
         all.push(Self::first(dir, now, random)?);
@@ -220,6 +228,7 @@ impl KeyGeneration {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
             vault_seed: Secret::new(seed(dir, "vault", random)?),
             token: signing_key(dir, "token", random)?,
+            config: signing_key(dir, "config", random)?,
         })
     }
 }
@@ -281,11 +290,7 @@ fn seed(dir: &Path, purpose: &str, random: &RandomSource) -> Result<KeySeed, Key
 }
 
 /// Loads the signing key for `purpose` from its seed file, and generates it if it does not exist.
-pub(super) fn signing_key(
-    dir: &Path,
-    purpose: &str,
-    random: &RandomSource,
-) -> Result<SigningKey, KeysError> {
+fn signing_key(dir: &Path, purpose: &str, random: &RandomSource) -> Result<SigningKey, KeysError> {
     SigningKey::new(purpose, &seed(dir, purpose, random)?, &seed_file(dir, purpose))
 }
 

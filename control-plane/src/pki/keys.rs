@@ -18,7 +18,7 @@ use writ_model::{Secret, Timestamp};
 use crate::ids::{IdGenerator, REQUEST, RandomSource, RequestId};
 use crate::pki::ca::{CaError, CertificateSubject};
 use crate::pki::key_files::{
-    KeyGeneration, KeysError, KeysInUse, SigningKey, generation_file, signing_key, write_private,
+    KeyGeneration, KeysError, KeysInUse, SigningKey, generation_file, write_private,
 };
 use crate::pki::sealing::PasswordSealer;
 use crate::pki::value_sealer::ValueSealer;
@@ -117,6 +117,13 @@ impl KeySet {
             || verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
     }
 
+    /// Returns the key with which to verify a configuration that names the key `id`. A retired key is never returned.
+    pub(crate) fn config_key(&self, id: &str) -> &SigningKey {
+        let mut overlapping =
+            self.all.iter().filter(|keys| self.in_use.overlapping.contains(&keys.token.id));
+        &overlapping.find(|keys| keys.config.id == id).unwrap_or(&self.current).config
+    }
+
     /// Returns the token key with this id, of any generation.
     pub(crate) fn token_key(&self, id: &str) -> Option<&SigningKey> {
         self.all.iter().map(|keys| &keys.token).find(|key| key.id == id)
@@ -125,8 +132,6 @@ impl KeySet {
 
 /// All private keys of the control plane.
 pub(crate) struct ControlPlaneKeys {
-    /// Signs configurations.
-    pub(crate) config: SigningKey,
     set: watch::Sender<Arc<KeySet>>,
     /// Serializes changes, each of which writes files and then replaces `set`.
     changing: Mutex<()>,
@@ -143,7 +148,6 @@ impl ControlPlaneKeys {
     ) -> Result<Self, KeysError> {
         let all = KeyGeneration::load_all(dir, now, random)?.into_iter().map(Arc::new).collect();
         Ok(Self {
-            config: signing_key(dir, "config", random)?,
             set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all, random)?)),
             changing: Mutex::default(),
             dir: dir.to_owned(),
@@ -194,7 +198,7 @@ impl ControlPlaneKeys {
 
     /// Parses the output of [`Self::generate`].
     pub(crate) fn parse(&self, stored: &[u8]) -> Result<KeyGeneration, KeysError> {
-        KeyGeneration::parse(&self.dir, stored, &self.random)
+        KeyGeneration::parse((&self.dir, &self.dir), stored, &self.random)
     }
 
     /// Durably stores the output of [`Self::generate`] as the staged generation.

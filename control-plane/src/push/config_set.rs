@@ -16,6 +16,7 @@ use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
 
 use super::frames;
+use crate::pki::key_files::SigningKey;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// An older signature is renewed for the next node that connects, because a node that starts
@@ -173,8 +174,11 @@ impl ConfigSet {
     ) -> Option<EncodedFrames> {
         let from = held.filter(|held| self.since(held).is_some());
         let mut issued = self.issued.lock().await;
-        let young = issued.take().filter(|known| now.since(known.at) <= SIGNATURE_AGE_MAX);
-        let signed = || self.sign(keys, now);
+        let signer = &keys.get().current.config;
+        let young = issued.take().filter(|known| {
+            known.signed.key_id == signer.id && now.since(known.at) <= SIGNATURE_AGE_MAX
+        });
+        let signed = || self.sign(signer, now);
         let new = || SignedMessageCache { at: now, signed: signed(), messages: HashMap::new() };
         let issued = issued.insert(young.unwrap_or_else(new));
         if let Some(known) = issued.messages.get(&from) {
@@ -187,9 +191,8 @@ impl ConfigSet {
         Some(made)
     }
 
-    fn sign(&self, keys: &ControlPlaneKeys, now: Timestamp) -> v1::SignedEpoch {
+    fn sign(&self, signer: &SigningKey, now: Timestamp) -> v1::SignedEpoch {
         let environment = self.environment.as_ref().map(ToString::to_string).unwrap_or_default();
-        let signer = &keys.config;
         let ConfigSetVersion { epoch, root } = self.mark;
         let statement = v1::EpochStatement {
             environment,

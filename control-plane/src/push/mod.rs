@@ -120,7 +120,8 @@ impl ConfigPublisher {
     /// Verifies a node's claim to hold a configuration set. Only a signature by this control plane
     /// is accepted.
     pub(crate) fn proven(&self, held: &v1::SignedEpoch) -> Result<VerifiedEpoch, StoreError> {
-        let signer = &self.keys.config;
+        let keys = self.keys.get();
+        let signer = keys.config_key(&held.key_id);
         proven(held, &signer.id, &signer.public())
     }
 

@@ -115,7 +115,7 @@ impl World {
     }
 
     fn store(&self) -> ConfigStore {
-        let signer = &self.keys.config;
+        let signer = &self.keys.get().current.config;
         ConfigStore::new(Some(&prod()), &signer.id, &signer.public())
     }
 }

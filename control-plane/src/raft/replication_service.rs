@@ -177,7 +177,7 @@ impl ReplicationService for ReplicationHandler {
             process: self.process.clone(),
             level: LEVEL,
             now_micros: (self.clock)().0,
-            last_backup_micros: crate::last_backup::last_backup(&self.data_dir).0,
+            last_backup_micros: crate::marker_files::last_backup(&self.data_dir).0,
         }))
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use tokio_stream::StreamExt;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
@@ -139,4 +140,59 @@ async fn old_tokens_work_until_the_overlap_ends() {
     let ended = tokio::time::timeout(Duration::from_secs(30), ended).await;
     assert_eq!(ended.expect("the stream ends with its token").code(), Code::Unauthenticated);
     fresh.who_am_i(v1::Empty {}).await.expect("a token from after the rotation");
+}
+
+/// Claims as `edge` to hold `epoch`, with a signature by the first key. Returns once the claim is handled.
+async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
+    let seed = std::fs::read_to_string(world.dir.path().join("control/keys/config.seed"))
+        .expect("the seed");
+    let key =
+        aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&hex::decode(seed).expect("hex"))
+            .expect("a key");
+    let statement = v1::EpochStatement {
+        environment: "prod".into(),
+        epoch,
+        root: vec![0; 32],
+        ..Default::default()
+    };
+    let held = Some(writ_node::config_store::sign_statement(
+        &statement,
+        &edge.identity.config_key_id,
+        &key,
+    ));
+    let hello =
+        v1::edge_to_control::Message::Hello(v1::EdgeHello { epoch, held, ..Default::default() });
+    let channel =
+        edge.followed.identity.borrow().channel(&edge.config.control_plane, PeerRole::ControlPlane);
+    let messages = tokio_stream::once(v1::EdgeToControl { message: Some(hello) })
+        .chain(tokio_stream::pending());
+    let mut client = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
+    let mut replies = client.subscribe(messages).await.expect("subscribed").into_inner();
+    while !matches!(
+        replies.message().await.expect("open").expect("a message").message,
+        Some(v1::control_to_edge::Message::Snapshot(_))
+    ) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retired_key_signs_no_configuration_even_after_a_restore() {
+    let world = World::new().await;
+    world.shop().await;
+    let mut edge = world.edge("edge-1").await;
+    edge.until(|config| config.databases.len() == 1).await;
+    writ_control_plane::backup::declare_restore(&world.dir.path().join("control"))
+        .expect("declared");
+    let url = world.running.url("localhost");
+    let mut clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
+    claim_epoch(&world, &edge, 1_000).await;
+    assert!(clients.status(&url).await.epoch > 1_000, "control: the key is current");
+
+    rotate(&clients, &url).await.expect("rotated");
+    clients.token = world.let_in("user:admin").await.token;
+    clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
+    edge.followed.identity.wait_for(|it| it.key_version == 2).await.expect("it runs");
+    claim_epoch(&world, &edge, 2_000).await;
+    let epoch = clients.status(&url).await.epoch;
+    assert!(epoch < 2_000);
+    edge.until(|config| config.epoch.0 == epoch).await;
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use writ_control_plane::backup::declare_restore;
 use writ_model::Timestamp;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -33,6 +34,14 @@ async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
     let world = World { dir: old, running };
     let disable = v1::DisablePrincipal { id: "user:dana".into() };
     world.run(Command::DisablePrincipal(disable)).await;
+    eventually(|| async {
+        let status = world.admin().cluster_status(v1::Empty {}).await.expect("answered");
+        status.get_ref().diverged.contains("declare-restore").then_some(())
+    })
+    .await;
+    let in_force = world.admin().show_policies(v1::Empty {}).await.expect("shown");
+    assert_eq!((in_force.get_ref().files.len(), edge.followed.config.borrow().epoch.0), (0, last));
+    declare_restore(&world.dir.path().join("control")).expect("declared");
     let dana = "user:dana".parse().expect("an id");
     let config = edge.until(|config| config.principals[&dana].disabled).await;
     assert!(config.epoch.0 > last, "{} and not {last}", config.epoch);
@@ -74,6 +83,7 @@ async fn an_edge_that_comes_late_still_says_what_the_copy_lacks() {
     drop(followed);
     let running = World::start(&old, port, None).await.expect("restored");
     let world = World { dir: old, running };
+    declare_restore(&world.dir.path().join("control")).expect("declared");
     let mut now = 0;
     while now <= last {
         now = world.run(policies(&format!("// {now}"))).await.epoch;

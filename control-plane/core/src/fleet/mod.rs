@@ -120,6 +120,13 @@ pub enum FleetCommand {
     /// Records that the log was restored from a backup, and that later events are lost. Only the
     /// system may submit this.
     GoOnFromCopy,
+    /// Reports that a node holds a configuration that the log lacks. `is_declared` is true if an operator has declared a
+    /// restore. Only the system may submit this.
+    NoteNodeAhead {
+        node: EdgeId,
+        held: HeldConfigVersion,
+        is_declared: bool,
+    },
     /// Reports that the lake's records under the calling node's name differ from the node's own.
     ReportDivergence {
         reason: String,
@@ -195,10 +202,9 @@ pub(crate) fn decide(
         FleetCommand::PassEpoch { held, known } => {
             needs_node(state, actor).map(|_| pass_epoch(state, at, *held, known.as_deref()))
         }
-        FleetCommand::GoOnFromCopy => {
-            needs_system(actor)?;
-            let given = restore::given_ends(state);
-            Ok([Event::LogRestored {}].into_iter().chain(given).collect())
+        FleetCommand::GoOnFromCopy => needs_system(actor).map(|()| restore::restored(state)),
+        FleetCommand::NoteNodeAhead { node, held, is_declared } => {
+            needs_system(actor).map(|()| restore::node_ahead(state, at, node, *held, *is_declared))
         }
         FleetCommand::ReportDivergence { reason } => report_divergence(state, actor, reason),
         FleetCommand::ReportLogDiverged { source, reason } => {
@@ -227,17 +233,16 @@ fn pass_epoch(
     known: Option<&EdgeConfig>,
 ) -> Vec<Event> {
     let adds_nothing = known.is_none() && state.log.lost.is_some() && held.epoch < state.epoch;
-    if adds_nothing || !restore::is_news(state, at, held) {
+    if adds_nothing
+        || !restore::is_news(state, at, held)
+        || restore::needs_declaration(state, at, held)
+    {
         return Vec::new();
     }
     // Only a report with policies may supersede the reports of other edges.
     let has_policies = known.is_some_and(|known| known.environment.is_some());
     let event = Some(held.event.filter(|_| has_policies).unwrap_or_default());
     let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
-    // The log was restored by hand, and this is the first sign of it.
-    if restore::lately(state, at).is_none() {
-        events.extend(restore::given_ends(state));
-    }
     events.extend(known.into_iter().flat_map(|known| reconcile::taken_away(state, at, known)));
     events.extend(known.and_then(|known| reconcile::newer_policies(state, held.signed_at, known)));
     events

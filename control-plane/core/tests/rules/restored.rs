@@ -64,15 +64,24 @@ fn what_was_given_before_the_copy_opens_nothing() {
 
     let copied = Command::Fleet(fleet::FleetCommand::GoOnFromCopy);
     let held = giving().state.epoch;
-    let passed = pass(Epoch(held.0 + 1), None, None);
+    let held = HeldConfigVersion { epoch: Epoch(held.0 + 1), event: None, signed_at: Timestamp(0) };
+    let ahead = |is_declared| {
+        fleet::FleetCommand::NoteNodeAhead {
+            node: "edge-1".parse().expect("id"),
+            held,
+            is_declared,
+        }
+        .into()
+    };
+    assert!(matches!(giving().refused(node("edge-1"), ahead(true)), Refusal::Forbidden { .. }));
     assert!(matches!(
         giving().refused(person("user:ada"), copied.clone()),
         Refusal::Forbidden { .. }
     ));
     let system = writ_control_core::ActorName::System;
-    for (who, command) in [(system, copied), (node("edge-1"), passed)] {
+    for command in [copied, ahead(true), ahead(false)] {
         let mut world = giving();
-        world.ok(who, command);
+        world.ok(system.clone(), command);
         let statuses: Vec<_> = world.state.approvals.values().map(|it| it.status).collect();
         assert_eq!(
             statuses,
@@ -91,7 +100,7 @@ fn what_was_given_before_the_copy_opens_nothing() {
 
 #[test]
 fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
-    let mut world = World::new();
+    let mut world = restored();
     let known = EdgeConfig { policies: Vec::new(), ..edge_config(&world) };
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));
@@ -116,7 +125,7 @@ fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
 
 #[test]
 fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
-    let mut copy = World::new();
+    let mut copy = restored();
     copy.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
     let column = |name: &str, tag: Option<&str>, source| ColumnClassification {
         column: ColumnRef {
@@ -166,7 +175,7 @@ fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
 
 #[test]
 fn a_node_cannot_undo_a_policy_change_that_followed_the_restore() {
-    let mut world = World::new();
+    let mut world = restored();
     let known = EdgeConfig { policies: policy_files("loose"), ..edge_config(&world) };
     let report = pass_signed_at(world.now, Epoch(known.epoch.0 + 9), Some(90), Some(known));
     world.later(60_000);
@@ -180,7 +189,7 @@ fn a_node_cannot_undo_a_policy_change_that_followed_the_restore() {
 
 #[test]
 fn the_newest_policies_are_recovered_whichever_node_reports_first() {
-    let copy = World::new();
+    let copy = restored();
     let report =
         |later: u64, known| pass(Epoch(copy.state.epoch.0 + later), Some(90 + later), known);
     let edge = |text| Some(EdgeConfig { policies: policy_files(text), ..edge_config(&copy) });
@@ -193,5 +202,25 @@ fn the_newest_policies_are_recovered_whichever_node_reports_first() {
         world.ok(node("edge-1"), report(2, edge("strict")));
         world.ok(node("edge-1"), report(1, edge("loose")));
         assert_eq!(*world.state.policies, policy_files("strict"));
+    }
+}
+
+fn restored() -> World {
+    let mut world = World::new();
+    world.ok(writ_control_core::ActorName::System, fleet::FleetCommand::GoOnFromCopy.into());
+    world
+}
+
+#[test]
+fn a_configuration_is_adopted_only_for_a_day_after_a_declared_restore() {
+    let mut late = restored();
+    late.later(25 * 3_600_000);
+    for (mut world, is_adopted) in [(World::new(), false), (restored(), true), (late, false)] {
+        let known = EdgeConfig { policies: policy_files("forged"), ..edge_config(&world) };
+        let events = world.ok(node("edge-1"), pass(Epoch(9_000), Some(9_000), Some(known)));
+        assert_eq!(
+            (*world.state.policies == policy_files("forged"), !events.is_empty()),
+            (is_adopted, is_adopted)
+        );
     }
 }

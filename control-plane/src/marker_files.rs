@@ -1,0 +1,47 @@
+//! Empty files in the data directory, with which a command on this machine tells the control plane about a backup or a
+//! restore. Only a file's modification time counts, so it works whichever user made the file.
+
+use std::io;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use writ_model::{DurationMs, Timestamp};
+
+const LAST_BACKUP: &str = "last-backup";
+const RESTORE_DECLARED: &str = "restore-declared";
+/// The time for which the declaration of a restore counts.
+const DECLARED_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+
+fn touch(path: &Path, at: SystemTime) -> io::Result<()> {
+    let _ = std::fs::remove_file(path);
+    std::fs::File::create_new(path)?.set_modified(at)
+}
+
+fn modified(path: &Path) -> Option<Timestamp> {
+    let since = std::fs::metadata(path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    since.as_micros().try_into().ok().map(Timestamp)
+}
+
+/// Records that a backup was just completed.
+pub fn note_backup(data_dir: &Path) -> io::Result<()> {
+    note_backup_at(data_dir, SystemTime::now())
+}
+
+/// Records that the newest backup was made at `at`.
+pub(crate) fn note_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
+    touch(&data_dir.join(LAST_BACKUP), at)
+}
+
+/// Returns the time of the newest backup, or 0 if there is none.
+pub(crate) fn last_backup(data_dir: &Path) -> Timestamp {
+    modified(&data_dir.join(LAST_BACKUP)).unwrap_or_default()
+}
+
+/// Declares that `data_dir` is an older copy. For a day, the control plane adopts the newer configuration of a node.
+pub fn declare_restore(data_dir: &Path) -> io::Result<()> {
+    touch(&data_dir.join(RESTORE_DECLARED), SystemTime::now())
+}
+
+pub(crate) fn is_restore_declared(data_dir: &Path, now: Timestamp) -> bool {
+    modified(&data_dir.join(RESTORE_DECLARED)).is_some_and(|at| now < at.plus(DECLARED_FOR))
+}
