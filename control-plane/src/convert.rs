@@ -109,21 +109,17 @@ pub(crate) fn command(
         | Wire::SetGroups(_)
         | Wire::AddEnvironment(_)
         | Wire::AddDatabase(_)
+        | Wire::DisablePrincipal(_)
+        | Wire::OverrideClassification(_)
+        | Wire::ResetClassification(_)
+        | Wire::ApplyPolicies(_)
+        | Wire::RevokeApproval(_)
         | Wire::RemoveDatabase(_)) => declarative(wire)?,
-        Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
-            Command::Identity(IdentityCommand::DisablePrincipal { id: id("id", &text)? })
-        }
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
             Command::Identity(IdentityCommand::EnablePrincipal { id: id("id", &text)? })
         }
-        Wire::OverrideClassification(wire) => override_classification(wire)?,
-        Wire::ResetClassification(wire) => reset_classification(wire)?,
-        Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::VoteApproval(wire) => vote(wire, vote_context)?,
         Wire::ConfirmApproval(wire) => confirm(&wire, &vote_context)?,
-        Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
-            Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
-        }
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
             Command::Fleet(FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
@@ -175,6 +171,15 @@ pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status>
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
             Command::Databases(DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
+        }
+        Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
+            Command::Identity(IdentityCommand::DisablePrincipal { id: id("id", &text)? })
+        }
+        Wire::OverrideClassification(wire) => override_classification(wire)?,
+        Wire::ResetClassification(wire) => reset_classification(wire)?,
+        Wire::ApplyPolicies(wire) => apply_policies(wire)?,
+        Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
+            Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
         }
         _ => return Err(invalid("this command cannot be combined with others")),
     })

@@ -26,6 +26,21 @@ pub(super) struct Manifest {
     pub(super) groups: Option<BTreeMap<String, Vec<String>>>,
     pub(super) identity_providers: Option<BTreeMap<String, ProviderSpec>>,
     pub(super) channels: Option<BTreeMap<String, ChannelSpec>>,
+    pub(super) services: Option<Vec<String>>,
+    pub(super) agents: Option<BTreeMap<String, Option<AgentSpec>>>,
+    /// The directory with the template files.
+    pub(super) templates: Option<PathBuf>,
+    /// The directory with the policy files.
+    pub(super) policies: Option<PathBuf>,
+    /// True if a placeholder may stand for a secret that is not set.
+    #[serde(skip)]
+    pub(super) is_dry_run: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AgentSpec {
+    pub(super) on_behalf_of: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -63,6 +78,9 @@ pub(super) struct DatabaseSpec {
     roles: Vec<String>,
     #[serde(default)]
     tags: BTreeMap<String, String>,
+    /// The tag of each `SCHEMA.TABLE.COLUMN`.
+    #[serde(default)]
+    pub(super) columns: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -161,27 +179,56 @@ impl Manifest {
     pub(super) fn parse(text: &str) -> std::result::Result<Self, String> {
         let manifest: Self = parse_yaml(text)?;
         match manifest {
-            Self { environments: None, groups: None, identity_providers: None, channels: None } => {
-                Err("the file declares nothing; add environments, groups, identity_providers or channels".to_owned())
-            }
+            Self {
+                environments: None,
+                groups: None,
+                identity_providers: None,
+                channels: None,
+                services: None,
+                agents: None,
+                templates: None,
+                policies: None,
+                ..
+            } => Err(
+                "the file declares nothing; add a section such as environments, groups or policies"
+                    .to_owned(),
+            ),
             manifest => Ok(manifest),
         }
     }
 }
 
-/// Returns the secret in an environment variable. Secrets are never in the file, so that it can be in
+/// Reads the secrets of one object from environment variables. Secrets are never in the file, so that it can be in
 /// version control.
-fn secret(variable: &str) -> Result<String> {
-    // C6: the file also says where a secret is sent, so it must not be able to name WRIT_TOKEN.
-    if !variable.starts_with(SECRET_PREFIX) {
-        return Err(Failure::usage(format!(
-            "the file cannot read {variable}; use a variable whose name starts with {SECRET_PREFIX}"
-        )));
+pub(super) struct SecretReader {
+    is_dry_run: bool,
+    /// The variable for which a placeholder was used.
+    pub(super) missing: Option<String>,
+}
+
+impl SecretReader {
+    pub(super) fn new(is_dry_run: bool) -> Self {
+        Self { is_dry_run, missing: None }
     }
-    let value = std::env::var(variable).ok().filter(|value| !value.is_empty());
-    value.ok_or_else(|| {
-        Failure::usage(format!("set the environment variable {variable} to its secret"))
-    })
+
+    fn read(&mut self, variable: &str, placeholder: &str) -> Result<String> {
+        // C6: the file also says where a secret is sent, so it must not be able to name WRIT_TOKEN.
+        if !variable.starts_with(SECRET_PREFIX) {
+            return Err(Failure::usage(format!(
+                "the file cannot read {variable}; use a variable whose name starts with {SECRET_PREFIX}"
+            )));
+        }
+        match std::env::var(variable).ok().filter(|value| !value.is_empty()) {
+            Some(value) => Ok(value),
+            None if self.is_dry_run => {
+                self.missing = Some(variable.to_owned());
+                Ok(placeholder.to_owned())
+            }
+            None => Err(Failure::usage(format!(
+                "set the environment variable {variable} to its secret"
+            ))),
+        }
+    }
 }
 
 fn parsed<T: FromStr<Err: ToString>>(key: &str, text: Option<&String>) -> Result<Option<T>> {
@@ -264,7 +311,12 @@ impl DatabaseSpec {
 
 impl ProviderSpec {
     /// Converts the provider. `directory` is the base of a relative file name.
-    pub(super) fn to_message(&self, name: &str, directory: &Path) -> Result<v1::IdentityProvider> {
+    pub(super) fn to_message(
+        &self,
+        name: &str,
+        directory: &Path,
+        secrets: &mut SecretReader,
+    ) -> Result<v1::IdentityProvider> {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(directory.join(path)).map_err(|error| file(path, error))
         };
@@ -276,7 +328,7 @@ impl ProviderSpec {
             client_secret: self
                 .client_secret_env
                 .as_deref()
-                .map(secret)
+                .map(|it| secrets.read(it, "unset"))
                 .transpose()?
                 .unwrap_or_default(),
             scopes: self.scopes.clone(),
@@ -300,10 +352,18 @@ impl ChannelSpec {
         webhook.chain(slack).chain(email).collect()
     }
 
-    pub(super) fn to_message(&self, name: &str) -> Result<v1::AddChannelRequest> {
+    pub(super) fn to_message(
+        &self,
+        name: &str,
+        secrets: &mut SecretReader,
+    ) -> Result<v1::AddChannelRequest> {
         let target = match (&self.webhook, &self.slack, &self.email) {
             (Some(WebhookSpec { url, secret_env }), None, None) => {
-                let key = STANDARD.decode(secret(secret_env)?.trim_start_matches("whsec_"));
+                let key = STANDARD.decode(
+                    secrets
+                        .read(secret_env, &STANDARD.encode([0; 32]))?
+                        .trim_start_matches("whsec_"),
+                );
                 let invalid = |_| {
                     Failure::usage(format!(
                         "{secret_env} is not Base64; create a secret with `openssl rand -base64 32`"
@@ -315,14 +375,14 @@ impl ChannelSpec {
                 })
             }
             (None, Some(SlackSpec { url_env }), None) => {
-                Target::Slack(v1::SlackTarget { url: secret(url_env)? })
+                Target::Slack(v1::SlackTarget { url: secrets.read(url_env, "https://127.0.0.1/")? })
             }
             (None, None, Some(email)) => Target::Email(v1::EmailTarget {
                 smtp_url: email.smtp.clone(),
                 password: email
                     .password_env
                     .as_deref()
-                    .map(secret)
+                    .map(|it| secrets.read(it, "unset"))
                     .transpose()?
                     .unwrap_or_default(),
                 plaintext: email.no_tls,
@@ -337,7 +397,9 @@ impl ChannelSpec {
             name: name.to_owned(),
             target: Some(target),
             filter: Some(v1::ChannelFilter { environments, groups, events }),
-            allow_private: self.allow_private,
+            // The placeholder for Slack needs no name lookup.
+            allow_private: self.allow_private
+                || (self.slack.is_some() && secrets.missing.is_some()),
             replace: true,
         })
     }

@@ -2,6 +2,8 @@
 
 mod file;
 mod plan;
+mod report;
+mod rules;
 
 pub(crate) use file::parse_yaml;
 
@@ -16,15 +18,23 @@ use writ_proto::v1::trust::Kind;
 
 use self::file::Manifest;
 use self::plan::{Action, CurrentState, Step};
-use crate::args::ApplyArgs;
+use self::report::ShownChange;
+use crate::args::{ApplyArgs, ChangesFormat};
 use crate::client::{self, AdminClient};
+use crate::commands::approvals::templates;
+use crate::commands::policy;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, note, say, sentence};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
-/// A step that has an effect, with what it needs from a second administrator.
-type PlannedStep = (Step, v1::ChangeResult);
+/// The changes that make Writ match the file.
+struct ApplyPlan {
+    /// The steps that have an effect, with what each needs from a second administrator. They are one atomic change.
+    steps: Vec<(Step, v1::ChangeResult)>,
+    /// An edge analyzes each template, so these are proposed afterwards.
+    templates: Vec<rules::TemplateStep>,
+}
 
 /// Runs `writ apply`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<CommandOutcome> {
@@ -33,18 +43,21 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     let manifest = text
         .and_then(|text| Manifest::parse(&text))
         .map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
+    let manifest = Manifest { is_dry_run: args.dry_run, ..manifest };
     let mut admin = client::connect(settings).await?;
-    let planned = plan(&mut admin, &manifest, args.file.parent().unwrap_or(Path::new("."))).await?;
-    if settings.format == OutputFormat::Table {
-        planned.iter().for_each(show);
+    let planned = plan((settings, &mut admin), &manifest, args).await?;
+    let shown = planned.steps.iter().map(|(step, result)| ShownChange::of_step(step, *result));
+    let shown: Vec<_> =
+        shown.chain(planned.templates.iter().map(ShownChange::of_template)).collect();
+    let is_markdown = args.format == Some(ChangesFormat::Markdown);
+    if settings.format == OutputFormat::Table && !is_markdown {
+        shown.iter().for_each(|it| say!("{}", it.text()));
     }
-    let count = |action| planned.iter().filter(|(step, _)| step.action == action).count();
-    let (added, changed, removed) =
-        (count(Action::Add), count(Action::Change), count(Action::Remove));
-    let mut value =
-        json!({ "changes": planned.iter().map(to_json).collect::<Value>(), "applied": false });
-    if planned.is_empty() || args.dry_run {
-        let text = match planned.is_empty() {
+    let count = |action| shown.iter().filter(|it| it.action == action).count();
+    let [added, changed, removed] = [Action::Add, Action::Change, Action::Remove].map(count);
+    let mut value = json!({ "changes": shown.iter().map(ShownChange::json).collect::<Value>(), "applied": false });
+    if shown.is_empty() || args.dry_run {
+        let text = match shown.is_empty() {
             true if args.invite => format!(
                 "No changes: Writ matches {path}. To invite an existing user, run `writ identities invite`."
             ),
@@ -54,15 +67,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
             ),
             false => format!("\n{added} to add, {changed} to change, {removed} to remove."),
         };
+        let text = if is_markdown { report::markdown(&shown, &text) } else { text };
         sentence(settings.format, &text, &value);
         return Ok(CommandOutcome::Done);
     }
     if removed > 0 && !args.prune {
-        let labels: Vec<&str> = planned
-            .iter()
-            .filter(|(step, _)| step.action == Action::Remove)
-            .map(|(step, _)| step.label.as_str())
-            .collect();
+        let labels: Vec<&str> =
+            shown.iter().filter(|it| it.action == Action::Remove).map(|it| &*it.label).collect();
         return Err(Failure::no(format!(
             "nothing was applied, because {path} would remove {}; add that to the file, or pass --prune",
             labels.join(", ")
@@ -71,24 +82,58 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     if !args.yes && !is_confirmed() {
         return Err(Failure::no("nothing was applied"));
     }
-    let changes = request(planned.iter().map(|(step, _)| step), false);
-    let epoch =
-        client::once_approved(&mut admin, false, async |admin| admin.apply(changes.clone()).await)
-            .await?
-            .epoch;
-    let mut text =
-        format!("\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).");
-    (value["applied"], value["epoch"]) = (json!(true), json!(epoch));
-    if planned.iter().any(|(_, result)| result.needs_confirmation) {
+    let more = execute((settings, &mut admin), planned, args, &mut value).await?;
+    let epoch = &value["epoch"];
+    let text = format!(
+        "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{more}"
+    );
+    sentence(settings.format, &text, &value);
+    Ok(CommandOutcome::Done)
+}
+
+/// Makes the changes, and adds the results to `value`. Returns the lines that say what is left to do.
+async fn execute(
+    (settings, admin): (&ClientSettings, &mut AdminClient),
+    ApplyPlan { mut steps, templates }: ApplyPlan,
+    args: &ApplyArgs,
+    value: &mut Value,
+) -> Result<String> {
+    for (step, _) in steps.iter_mut().filter(|(_, result)| result.needs_approval) {
+        if let Change::Command(v1::Command { command: Some(Command::ApplyPolicies(apply)) }) =
+            &mut step.change
+        {
+            let files: Vec<_> =
+                apply.policies.iter().flat_map(|it| it.files.clone()).map(Into::into).collect();
+            apply.plan = policy::plan::for_approver((settings, &args.approval.lake), &files).await;
+        }
+    }
+    let changes = request(steps.iter().map(|(step, _)| step), false);
+    let applied = client::once_approved(admin, args.approval.wait, async |admin| {
+        admin.apply(changes.clone()).await
+    })
+    .await?;
+    (value["applied"], value["epoch"]) = (json!(true), json!(applied.epoch));
+    let mut text = String::new();
+    if steps.iter().any(|(_, result)| result.needs_confirmation) {
         text += "\nAnother administrator must confirm the marked changes; see `writ identity-providers list`.";
     }
-    for user in planned.iter().filter(|_| args.invite).filter_map(|(step, _)| new_user(step)) {
-        let (invitation, condition) = invite(settings, &mut admin, user).await?;
+    for Step { label, change: (database, proposal), .. } in templates {
+        let id = templates::request(settings, admin, (&database, None), &proposal).await.map_err(
+            |failure| {
+                Failure::no(format!(
+                    "the other sections are applied, but the {label} was not proposed: {failure}"
+                ))
+            },
+        )?;
+        text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
+        value["requests"][label] = json!(id);
+    }
+    for user in steps.iter().filter(|_| args.invite).filter_map(|(step, _)| new_user(step)) {
+        let (invitation, condition) = invite(settings, admin, user).await?;
         text += &format!("\n\n# {user} logs in with this{condition}:\nwrit join {invitation}");
         value["invitations"][user] = json!(invitation);
     }
-    sentence(settings.format, &text, &value);
-    Ok(CommandOutcome::Done)
+    Ok(text)
 }
 
 /// Returns an invitation for a new user, and a remark if it needs a confirmation.
@@ -116,10 +161,11 @@ async fn invite(
 
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
 async fn plan(
-    admin: &mut AdminClient,
+    (settings, admin): (&ClientSettings, &mut AdminClient),
     manifest: &Manifest,
-    directory: &Path,
-) -> Result<Vec<PlannedStep>> {
+    args: &ApplyArgs,
+) -> Result<ApplyPlan> {
+    let directory = args.file.parent().unwrap_or(Path::new("."));
     let current = current_state(admin).await?;
     let listed = manifest.environments.as_ref();
     for environment in current
@@ -135,10 +181,22 @@ async fn plan(
     for doubt in plan::doubts(manifest, &current) {
         note(&format!("note: {doubt}"));
     }
-    let steps = plan::steps(manifest, &current, directory)?;
+    let mut more = rules::column_tags(admin, manifest).await?;
+    if let Some(path) = &manifest.policies {
+        let declared = rules::declared_names(manifest);
+        let files =
+            policy::read_checked(settings, &[directory.join(path)], &declared, args.allow_unknown)
+                .await?;
+        more.push(rules::policy(admin, &files).await?);
+    }
+    let (templates, mut steps) = match &manifest.templates {
+        Some(path) => rules::templates(admin, &directory.join(path)).await?,
+        None => Default::default(),
+    };
+    steps.extend(plan::steps(manifest, &current, directory, more)?);
     let results = admin.apply(request(steps.iter(), true)).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
-    Ok(effective.collect())
+    Ok(ApplyPlan { steps: effective.collect(), templates })
 }
 
 async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
@@ -181,25 +239,6 @@ fn new_user(step: &Step) -> Option<&str> {
         return None;
     };
     Some(add.principal.as_ref()?.id.as_str()).filter(|id| id.starts_with("user:"))
-}
-
-fn show((step, result): &PlannedStep) {
-    let sign = match step.action {
-        Action::Add => '+',
-        Action::Change => '~',
-        Action::Remove => '-',
-    };
-    let waits = result.needs_confirmation || result.needs_approval;
-    say!("{sign} {}{}", step.label, if waits { " (needs a second administrator)" } else { "" });
-    step.details.iter().for_each(|line| say!("    {line}"));
-    if step.action == Action::Change && step.details.is_empty() {
-        say!("    a secret changes");
-    }
-}
-
-fn to_json((step, result): &PlannedStep) -> Value {
-    let action = format!("{:?}", step.action).to_lowercase();
-    json!({ "action": action, "object": step.label, "details": step.details, "needs_confirmation": result.needs_confirmation, "needs_approval": result.needs_approval })
 }
 
 /// Asks the user, if there is one.

@@ -12,7 +12,7 @@ use writ_proto::v1::change_trust_request::Change as TrustChange;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::trust::Kind;
 
-use super::file::{ChannelSpec, EnvironmentSpec, Manifest, ProviderSpec};
+use super::file::{ChannelSpec, EnvironmentSpec, Manifest, ProviderSpec, SecretReader};
 use crate::args::{StaleBehavior, duration_ms};
 use crate::commands::environments::STALENESS_MAX_MS;
 use crate::commands::identity_providers;
@@ -36,19 +36,21 @@ pub(super) enum Action {
     Change,
     /// Takes something away, and so needs `--prune`.
     Remove,
+    /// May be a change. A dry run lacks the secret that would tell.
+    Unknown,
 }
 
 /// One change. The control plane reports whether it has an effect, because only it can compare secrets.
 #[derive(Debug)]
-pub(super) struct Step {
+pub(super) struct Step<C = Change> {
     pub(super) action: Action,
     pub(super) label: String,
     /// The settings that the step sets or changes, one per line.
     pub(super) details: Vec<String>,
-    pub(super) change: Change,
+    pub(super) change: C,
 }
 
-fn command(command: Command) -> Change {
+pub(super) fn command(command: Command) -> Change {
     Change::Command(v1::Command { command: Some(command) })
 }
 
@@ -56,9 +58,9 @@ fn trust(change: TrustChange) -> Change {
     Change::Trust(v1::ChangeTrustRequest { change: Some(change) })
 }
 
-impl Step {
+impl<C> Step<C> {
     /// Creates the step that sets an object. `old` and `new` are its settings, as JSON objects.
-    fn set(label: String, old: Option<&Value>, new: &Value, change: Change) -> Self {
+    pub(super) fn set(label: String, old: Option<&Value>, new: &Value, change: C) -> Self {
         let keys: BTreeSet<&String> = old
             .into_iter()
             .chain([new])
@@ -74,7 +76,16 @@ impl Step {
         Self { action, label, details: differences.collect(), change }
     }
 
-    fn remove(label: String, change: Change) -> Self {
+    /// Notes a secret that could not be compared.
+    fn with_secrets(mut self, secrets: SecretReader) -> Self {
+        if let Some(variable) = secrets.missing.filter(|_| self.action == Action::Change) {
+            self.action = if self.details.is_empty() { Action::Unknown } else { Action::Change };
+            self.details.push(format!("not fully compared, because ${variable} is not set"));
+        }
+        self
+    }
+
+    pub(super) fn remove(label: String, change: C) -> Self {
         Self { action: Action::Remove, label, details: Vec::new(), change }
     }
 }
@@ -84,10 +95,12 @@ fn in_context(label: &str) -> impl Fn(Failure) -> Failure {
 }
 
 /// Returns the steps, in an order in which each finds what it refers to. `directory` contains the file.
+/// `more` has the steps that follow the databases.
 pub(super) fn steps(
     manifest: &Manifest,
     current: &CurrentState,
     directory: &Path,
+    more: Vec<Step>,
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     if let Some(environments) = &manifest.environments {
@@ -110,18 +123,14 @@ pub(super) fn steps(
             ));
         }
     }
-    let (additions, reductions) = manifest
-        .groups
-        .as_ref()
-        .map(|it| memberships(it, current))
-        .transpose()?
-        .unwrap_or_default();
+    steps.extend(more);
+    let (additions, reductions) = memberships(manifest, current)?;
     steps.extend(additions);
     if let Some(specs) = &manifest.identity_providers {
-        steps.extend(providers(specs, current, directory)?);
+        steps.extend(providers(specs, current, directory, manifest.is_dry_run)?);
     }
     if let Some(specs) = &manifest.channels {
-        steps.extend(channels(specs, current)?);
+        steps.extend(channels(specs, current, manifest.is_dry_run)?);
     }
     // These come last, because callers may remove themselves from `admins`.
     steps.extend(reductions);
@@ -200,33 +209,79 @@ pub(super) fn doubts(manifest: &Manifest, current: &CurrentState) -> Vec<String>
         environments.flat_map(|it| &it.databases).filter(|(_, it)| !it.owner.contains(':'));
     let empty =
         owners.filter(|(_, it)| !existing.contains(&it.owner) && !listed.contains(&it.owner));
-    new.chain(
-        empty.map(|(name, it)| format!("nobody is in the group {}, which owns {name}.", it.owner)),
-    )
-    .collect()
+    let named = principals(manifest);
+    let disabled = current.principals.iter().filter(|it| it.disabled && named.contains_key(&it.id));
+    let disabled = disabled
+        .map(|it| format!("{0} stays disabled until you run `writ identities enable {0}`.", it.id));
+    new.chain(disabled)
+        .chain(
+            empty.map(|(name, it)| {
+                format!("nobody is in the group {}, which owns {name}.", it.owner)
+            }),
+        )
+        .collect()
 }
 
-/// Returns the steps that add principals and memberships, and those that end memberships.
-fn memberships(
-    groups: &BTreeMap<String, Vec<String>>,
-    current: &CurrentState,
-) -> Result<(Vec<Step>, Vec<Step>)> {
-    let mut wanted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (group, member) in
-        groups.iter().flat_map(|(group, members)| members.iter().map(move |it| (group, it)))
-    {
-        let id = if member.contains(':') { member.clone() } else { format!("user:{member}") };
-        wanted.entry(id).or_default().insert(group.clone());
+/// Returns the ID for a name in the file, whose kind may be left out.
+fn principal_id(kind: &str, name: &str) -> String {
+    if name.contains(':') { name.to_owned() } else { format!("{kind}:{name}") }
+}
+
+/// Returns every principal that the file names, with its listed groups.
+pub(super) fn principals(manifest: &Manifest) -> BTreeMap<String, BTreeSet<String>> {
+    let services = manifest.services.iter().flatten().map(|it| principal_id("service", it));
+    let agents = manifest.agents.iter().flatten().map(|it| principal_id("agent", it.0));
+    let mut wanted: BTreeMap<_, BTreeSet<_>> =
+        services.chain(agents).map(|id| (id, BTreeSet::new())).collect();
+    for (group, members) in manifest.groups.iter().flatten() {
+        for member in members {
+            wanted.entry(principal_id("user", member)).or_default().insert(group.clone());
+        }
     }
+    wanted
+}
+
+/// Returns the principal for which a declared agent acts. It is empty if there is none.
+fn sponsor(manifest: &Manifest, id: &str) -> Option<String> {
+    let (_, spec) =
+        manifest.agents.iter().flatten().find(|it| principal_id("agent", it.0) == id)?;
+    Some(spec.iter().flat_map(|it| &it.on_behalf_of).map(|it| principal_id("user", it)).collect())
+}
+
+/// Returns the steps that disable the services and agents that their section lacks.
+fn unlisted_programs(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
+    let (wanted, mut steps) = (principals(manifest), Vec::new());
+    for v1::Principal { id, on_behalf_of, disabled, .. } in &current.principals {
+        if sponsor(manifest, id).is_some_and(|it| it != *on_behalf_of) {
+            return Err(Failure::usage(format!(
+                "{id} has on_behalf_of {on_behalf_of:?}, which cannot change; give the new agent another name"
+            )));
+        }
+        let has_section = (id.starts_with("service:") && manifest.services.is_some())
+            || (id.starts_with("agent:") && manifest.agents.is_some());
+        if has_section && !disabled && !wanted.contains_key(id) {
+            steps.push(Step::remove(
+                id.clone(),
+                command(Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() })),
+            ));
+        }
+    }
+    Ok(steps)
+}
+
+/// Returns the steps that add principals and memberships, and those that end them.
+fn memberships(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>, Vec<Step>)> {
+    let mut wanted = principals(manifest);
     // A provider decides who is in a group that it grants.
     let is_managed = |group: &String| {
-        groups.contains_key(group) && current.mappings.iter().all(|it| it.group != *group)
+        manifest.groups.iter().any(|it| it.contains_key(group))
+            && current.mappings.iter().all(|it| it.group != *group)
     };
     let list = |groups: &[String]| groups.join(", ");
     let set = |id: &String, groups: Vec<String>| {
         command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
-    let (mut additions, mut reductions) = (Vec::new(), Vec::new());
+    let (mut additions, mut reductions) = (Vec::new(), unlisted_programs(manifest, current)?);
     for v1::Principal { id, groups: old, .. } in &current.principals {
         let listed = wanted.remove(id).unwrap_or_default();
         let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();
@@ -246,16 +301,25 @@ fn memberships(
             reductions.push(Step::remove(format!("{id} from {}", list(&lost)), set(id, kept)));
         }
     }
-    for (id, groups) in wanted {
-        if id.starts_with("agent:") {
-            return Err(Failure::usage(format!(
-                "{id} does not exist; create it with `writ identities add {id} --on-behalf-of USER`"
-            )));
-        }
+    // An agent comes after the principal for which it acts.
+    let (agents, others): (Vec<_>, Vec<_>) =
+        wanted.into_iter().partition(|it| it.0.starts_with("agent:"));
+    for (id, groups) in others.into_iter().chain(agents) {
+        let on_behalf_of = sponsor(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
+        let on_behalf_of = on_behalf_of
+            .ok_or_else(|| Failure::usage(format!("{id} does not exist; add it to `agents`")))?;
         let groups: Vec<String> = groups.into_iter().collect();
-        let label = format!("{id}, in {}", list(&groups));
-        let principal =
-            v1::Principal { display_name: id.clone(), id, groups, ..Default::default() };
+        let part = |word, text: &str| {
+            if text.is_empty() { String::new() } else { format!(", {word} {text}") }
+        };
+        let label = format!("{id}{}{}", part("for", &on_behalf_of), part("in", &list(&groups)));
+        let principal = v1::Principal {
+            display_name: id.clone(),
+            id,
+            groups,
+            on_behalf_of,
+            ..Default::default()
+        };
         let change =
             command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }));
         additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
@@ -267,6 +331,7 @@ fn providers(
     specs: &BTreeMap<String, ProviderSpec>,
     current: &CurrentState,
     directory: &Path,
+    is_dry_run: bool,
 ) -> Result<Vec<Step>> {
     let settings = |it: &v1::IdentityProvider| {
         let v1::TokenIssuer { url, ca_pem } = it.issuer.clone().unwrap_or_default();
@@ -291,14 +356,11 @@ fn providers(
     }
     for (name, spec) in specs {
         let label = format!("identity provider {name}");
-        let new = spec.to_message(name, directory).map_err(in_context(&label))?;
+        let mut secrets = SecretReader::new(is_dry_run);
+        let new = spec.to_message(name, directory, &mut secrets).map_err(in_context(&label))?;
         let old = current.providers.iter().find(|it| it.name == *name).map(settings);
-        steps.push(Step::set(
-            label,
-            old.as_ref(),
-            &settings(&new),
-            trust(identity_providers::add(Kind::Provider(new))),
-        ));
+        let (new, change) = (settings(&new), trust(identity_providers::add(Kind::Provider(new))));
+        steps.push(Step::set(label, old.as_ref(), &new, change).with_secrets(secrets));
         let pairs = spec
             .groups
             .iter()
@@ -330,7 +392,11 @@ fn providers(
     Ok(steps)
 }
 
-fn channels(specs: &BTreeMap<String, ChannelSpec>, current: &CurrentState) -> Result<Vec<Step>> {
+fn channels(
+    specs: &BTreeMap<String, ChannelSpec>,
+    current: &CurrentState,
+    is_dry_run: bool,
+) -> Result<Vec<Step>> {
     let settings = |filter: &Option<v1::ChannelFilter>| {
         let v1::ChannelFilter { environments, groups, events } = filter.clone().unwrap_or_default();
         let [environments, groups, events] =
@@ -340,11 +406,13 @@ fn channels(specs: &BTreeMap<String, ChannelSpec>, current: &CurrentState) -> Re
     let mut steps = Vec::new();
     for (name, spec) in specs {
         let label = format!("channel {name}");
-        let new = spec.to_message(name).map_err(in_context(&label))?;
+        let mut secrets = SecretReader::new(is_dry_run);
+        let new = spec.to_message(name, &mut secrets).map_err(in_context(&label))?;
         let old =
             current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
         let mut step =
-            Step::set(label, old.as_ref(), &settings(&new.filter), Change::AddChannel(new));
+            Step::set(label, old.as_ref(), &settings(&new.filter), Change::AddChannel(new))
+                .with_secrets(secrets);
         step.details.push(format!("sends to {}", spec.destination()));
         steps.push(step);
     }
@@ -364,7 +432,8 @@ mod tests {
 
     fn plan(text: &str, current: &CurrentState) -> Vec<(Action, String)> {
         let steps =
-            steps(&Manifest::parse(text).expect("valid"), current, Path::new(".")).expect("a plan");
+            steps(&Manifest::parse(text).expect("valid"), current, Path::new("."), Vec::new())
+                .expect("a plan");
         steps.into_iter().map(|step| (step.action, step.label)).collect()
     }
 
@@ -398,8 +467,8 @@ mod tests {
     fn a_file_reads_only_the_variables_that_are_meant_for_it() {
         let manifest =
             Manifest::parse("channels: {chat: {slack: {url_env: PATH}}}").expect("valid");
-        let failure =
-            steps(&manifest, &CurrentState::default(), Path::new(".")).expect_err("refused");
+        let failure = steps(&manifest, &CurrentState::default(), Path::new("."), Vec::new())
+            .expect_err("refused");
         assert!(failure.to_string().contains("the file cannot read PATH"), "{failure}");
     }
 

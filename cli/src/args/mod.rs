@@ -48,7 +48,7 @@ pub(crate) use policy::{
     ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyApprovalArgs,
     PolicyCommand, SnapshotArgs, SuggestArgs,
 };
-pub(crate) use setup::{ApplyArgs, InitArgs, JoinArgs, MachineArgs, Plane};
+pub(crate) use setup::{ApplyArgs, ChangesFormat, InitArgs, JoinArgs, MachineArgs, Plane};
 pub(crate) use tokens::TokenCommand;
 
 /// The heading under which `--help` lists the global options.

@@ -82,7 +82,7 @@ pub(crate) struct ApplyArgs {
     /// File with the desired configuration (YAML)
     #[arg(short, long, value_name = "FILE", default_value = "writ.yaml")]
     pub(crate) file: PathBuf,
-    /// Show the changes without making them
+    /// Show the changes without making them; needs none of the file's secrets
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Allow removing what the file no longer lists
@@ -94,4 +94,18 @@ pub(crate) struct ApplyArgs {
     /// Print an invitation for each user that is added
     #[arg(long)]
     pub(crate) invite: bool,
+    /// Form of the changes in a dry run; `markdown` suits a pull request
+    #[arg(long, value_enum, requires = "dry_run")]
+    pub(crate) format: Option<ChangesFormat>,
+    /// Accept a policy that names groups, tables or columns which do not exist yet
+    #[arg(long)]
+    pub(crate) allow_unknown: bool,
+    #[command(flatten)]
+    pub(crate) approval: super::PolicyApprovalArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ChangesFormat {
+    Text,
+    Markdown,
 }

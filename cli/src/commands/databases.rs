@@ -451,7 +451,7 @@ fn column_row(column: v1::ColumnClassification) -> Value {
 }
 
 /// Splits `schema.table.column` into its three parts.
-fn parts(column: &str) -> Result<[String; 3]> {
+pub(crate) fn parts(column: &str) -> Result<[String; 3]> {
     let parts: Vec<&str> = column.splitn(3, '.').collect();
     let [schema, relation, column] = parts[..] else {
         return Err(Failure::usage(format!("invalid column `{column}`; use schema.table.column")));

@@ -4,7 +4,7 @@ use tonic::Status;
 use writ_control_core::approvals::config_changes::needing_approval;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::notifications::NotificationCommand;
-use writ_control_core::{Command, Event, batch};
+use writ_control_core::{Command, Event, Submission, batch};
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 
@@ -41,8 +41,11 @@ impl AdminHandler {
         if changes.len() > CHANGES_MAX {
             return Err(invalid(format!("more than {CHANGES_MAX} changes; apply them in parts")));
         }
-        let (mut commands, mut checks) = (Vec::new(), Vec::new());
+        let (mut commands, mut checks, mut plan) = (Vec::new(), Vec::new(), String::new());
         for v1::Change { label, change } in changes {
+            if let Some(Change::Command(command)) = &change {
+                plan += &convert::plan(command);
+            }
             let parsed = self.parse_change(some("change", change)?);
             let (command, target) = parsed.map_err(|error| labelled(&label, &error))?;
             commands.push(command);
@@ -68,9 +71,17 @@ impl AdminHandler {
             }
         }
         if dry_run {
+            let submission =
+                Submission { actor: caller.name(), at: by.1, command: Command::Batch(commands) };
+            self.leader
+                .compile(&submission)
+                .await
+                .map_err(|error| status(&error))?
+                .transpose()
+                .map_err(invalid)?;
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
         }
-        let outcome = self.submit_change(caller, Command::Batch(commands), String::new()).await?;
+        let outcome = self.submit_change(caller, Command::Batch(commands), plan).await?;
         Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
     }
 

@@ -226,11 +226,23 @@ impl LeaderHandle {
 
     /// Compiles the policies in a command, if it has any. This can take seconds, so it happens
     /// before the command is queued and delays no other command.
-    async fn compile(
+    pub(crate) async fn compile(
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
-        let Command::Policy(command) = &submission.command else { return Ok(None) };
+        let commands = match &submission.command {
+            Command::Batch(commands) => commands,
+            command => std::slice::from_ref(command),
+        };
+        let mut policies = commands
+            .iter()
+            .filter_map(|it| if let Command::Policy(it) = it { Some(it) } else { None });
+        let Some(command) = policies.next() else { return Ok(None) };
+        if policies.next().is_some() {
+            return Err(
+                Refusal::Invalid("a batch can replace the policy only once".to_owned()).into()
+            );
+        }
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.
         match decide(&self.state(), submission, &|_| Ok(())) {
             Ok(_) | Err(Refusal::NeedsApproval(_)) => {}

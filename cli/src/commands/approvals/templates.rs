@@ -40,7 +40,7 @@ struct TemplateFile {
 }
 
 /// Reads and checks a file. Returns the database and the proposal.
-fn read(path: &Path) -> Result<(String, TemplateProposal)> {
+pub(crate) fn read(path: &Path) -> Result<(String, TemplateProposal)> {
     let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let TemplateFile {
@@ -136,6 +136,29 @@ pub(crate) async fn run(
     }
 }
 
+/// Proposes a template through an edge, and returns the ID of the request.
+pub(crate) async fn request(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    (database, edge): (&str, Option<String>),
+    proposal: &TemplateProposal,
+) -> Result<String> {
+    let edge = match edge {
+        Some(edge) => Some(edge),
+        None => {
+            let edges =
+                admin.find_edges(v1::FindEdgesRequest { database: database.to_owned() }).await?;
+            edges.into_inner().addresses.into_iter().next()
+        }
+    };
+    let edge = edge
+        .ok_or_else(|| Failure::no(format!("no edge serves {database}; give one with --edge")))?;
+    let id =
+        script::submit(settings, (&edge, database), PROPOSAL_START, &json!(proposal).to_string())
+            .await?;
+    id.ok_or_else(|| Failure::no("the edge does not support templates; upgrade it"))
+}
+
 async fn propose(
     settings: &ClientSettings,
     path: &Path,
@@ -144,20 +167,7 @@ async fn propose(
 ) -> Result<CommandOutcome> {
     let (database, proposal) = read(path)?;
     let mut admin = client::connect(settings).await?;
-    let edge = match edge {
-        Some(edge) => Some(edge),
-        None => {
-            let edges =
-                admin.find_edges(v1::FindEdgesRequest { database: database.clone() }).await?;
-            edges.into_inner().addresses.into_iter().next()
-        }
-    };
-    let edge = edge
-        .ok_or_else(|| Failure::no(format!("no edge serves {database}; give one with --edge")))?;
-    let id =
-        script::submit(settings, (&edge, &database), PROPOSAL_START, &json!(proposal).to_string())
-            .await?;
-    let id = id.ok_or_else(|| Failure::no("the edge does not support templates; upgrade it"))?;
+    let id = request(settings, &mut admin, (&database, edge), &proposal).await?;
     let approval = match wait {
         true => script::wait_for(&mut admin, &id).await?,
         false => {
@@ -188,7 +198,7 @@ async fn list(admin: &mut AdminClient) -> Result<Vec<Value>> {
     Ok(reply.into_inner().approvals.iter().filter_map(row).collect())
 }
 
-pub(super) fn terms(template: &v1::Template) -> Value {
+pub(crate) fn terms(template: &v1::Template) -> Value {
     json!({
         "name": template.name,
         "description": template.description,

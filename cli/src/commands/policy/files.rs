@@ -30,7 +30,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<PolicyFile>> {
 }
 
 /// Returns the files in `directory` whose names have one of these endings, in name order.
-pub(super) fn ending_with(directory: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
+pub(crate) fn ending_with(directory: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).map_err(|error| file(directory, error))?;
     let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending)));
@@ -59,7 +59,7 @@ pub(super) fn compile(files: &[PolicyFile]) -> Result<Policies> {
 }
 
 /// Returns the files in force, without the default pack.
-pub(super) async fn in_force(admin: &mut AdminClient) -> Result<Vec<PolicyFile>> {
+pub(crate) async fn in_force(admin: &mut AdminClient) -> Result<Vec<PolicyFile>> {
     Ok(admin
         .show_policies(v1::Empty {})
         .await?

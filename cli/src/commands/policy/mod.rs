@@ -2,12 +2,12 @@
 
 mod cases;
 mod explain;
-mod files;
+pub(crate) mod files;
 mod history;
 mod installation;
 mod names;
 mod observe;
-mod plan;
+pub(crate) mod plan;
 mod report;
 mod snapshot;
 mod suggest;
@@ -82,7 +82,8 @@ async fn check(
         (false, _) => Ok(KnownNames::of_snapshots(&snapshots).unknown_in(&files)),
         (true, true) => {
             async {
-                names::unknown_online(settings, &mut client::connect(settings).await?, &files).await
+                names::unknown_online(settings, &mut client::connect(settings).await?, &files, &[])
+                    .await
             }
             .await
         }
@@ -114,15 +115,20 @@ fn with_advice(mut unknown: Vec<String>) -> Vec<String> {
     unknown
 }
 
-async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
-    let ApplyPolicyArgs { paths, allow_unknown, replaces, approval } = arguments;
-    let files = files::read(&paths)?;
+/// Reads a policy set that is about to be applied. `declared` has the names that the same change creates.
+pub(crate) async fn read_checked(
+    settings: &ClientSettings,
+    paths: &[PathBuf],
+    declared: &[(writ_policy::ReferenceKind, String)],
+    allow_unknown: bool,
+) -> Result<Vec<PolicyFile>> {
+    let files = files::read(paths)?;
     files::compile(&files)?
         .warnings()
         .iter()
         .for_each(|warning| note(&format!("warning: {warning}")));
     let mut admin = client::connect(settings).await?;
-    let unknown = names::unknown_online(settings, &mut admin, &files).await?;
+    let unknown = names::unknown_online(settings, &mut admin, &files, declared).await?;
     unknown
         .iter()
         .for_each(|line| note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" })));
@@ -131,6 +137,13 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
             "nothing was applied; correct the names, or add --allow-unknown if they will exist later",
         ));
     }
+    Ok(files)
+}
+
+async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
+    let ApplyPolicyArgs { paths, allow_unknown, replaces, approval } = arguments;
+    let files = read_checked(settings, &paths, &[], allow_unknown).await?;
+    let mut admin = client::connect(settings).await?;
     let what = format!(
         "{} {} in force",
         counted(files.len() as u64, "policy file"),

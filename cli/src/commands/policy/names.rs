@@ -150,8 +150,10 @@ pub(super) async fn unknown_online(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     files: &[PolicyFile],
+    declared: &[(Kind, String)],
 ) -> Result<Vec<String>> {
     let mut known = KnownNames::built_in();
+    declared.iter().for_each(|(kind, name)| known.add(*kind, name));
     if known.unknown(files).is_empty() {
         return Ok(Vec::new());
     }

@@ -200,7 +200,7 @@ async fn proposed_in(settings: &ClientSettings, id: String) -> Result<Vec<Policy
 
 /// Returns the plan for an approval request, or the reason why there is none. A lake that is down must not
 /// block a change of policy.
-pub(super) async fn for_approver(
+pub(crate) async fn for_approver(
     lake: (&ClientSettings, &LakeAddress),
     files: &[PolicyFile],
 ) -> String {
@@ -219,7 +219,7 @@ async fn replay(
     period: DurationMs,
 ) -> Result<PlanReport> {
     let (proposed, mut admin) = (files::compile(files)?, client::connect(settings).await?);
-    let unknown = names::unknown_online(settings, &mut admin, files).await?;
+    let unknown = names::unknown_online(settings, &mut admin, files, &[]).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     // An edge can lag behind, so the version before the one in force at the start counts too.
     let first = history

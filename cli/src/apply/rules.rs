@@ -1,0 +1,194 @@
+//! The steps for column tags, the policy and templates.
+
+use std::path::Path;
+
+use serde_json::json;
+use writ_model::approval::template::TemplateProposal;
+use writ_model::config::{PolicyFile, policy_digest};
+use writ_model::database_reference::qualified;
+use writ_policy::ReferenceKind as Kind;
+use writ_proto::v1::command::Command;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::file::{DatabaseSpec, Manifest};
+use super::plan::{Action, Step, command, principals};
+use crate::client::AdminClient;
+use crate::commands::approvals::templates;
+use crate::commands::databases::parts;
+use crate::commands::policy::files;
+use crate::failure::{Failure, Result};
+
+/// The reason of the tags that the file owns. Other tags, such as those of a deployment's copies, are never removed.
+const TAG_REASON: &str = "declared in writ.yaml";
+const HARMLESS: &str = "harmless";
+
+/// A template to propose, and its database.
+pub(super) type TemplateStep = Step<(String, TemplateProposal)>;
+
+/// Iterates over the environment, name and settings of each database.
+fn databases(manifest: &Manifest) -> impl Iterator<Item = (&String, &String, &DatabaseSpec)> {
+    let environments = manifest.environments.iter().flatten();
+    environments.flat_map(|(environment, spec)| {
+        spec.iter().flat_map(|it| &it.databases).map(move |(name, spec)| (environment, name, spec))
+    })
+}
+
+/// Returns the names that a policy may use because the file declares them.
+pub(super) fn declared_names(manifest: &Manifest) -> Vec<(Kind, String)> {
+    let mut names: Vec<_> =
+        principals(manifest).into_keys().map(|id| (Kind::Principal, id)).collect();
+    let mapped = manifest.identity_providers.iter().flatten().flat_map(|it| &it.1.groups);
+    names.extend(
+        manifest.groups.iter().flatten().chain(mapped).map(|it| (Kind::Group, it.0.clone())),
+    );
+    names
+        .extend(manifest.environments.iter().flatten().map(|it| (Kind::Environment, it.0.clone())));
+    for (_, name, spec) in databases(manifest) {
+        names.push((Kind::Database, name.clone()));
+        names.extend(spec.columns.values().map(|tag| (Kind::Tag, tag.clone())));
+    }
+    names
+}
+
+pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    for (environment, name, spec) in databases(manifest) {
+        let database = qualified(environment, name);
+        let known = match admin
+            .show_classification(v1::ShowClassificationRequest { database: database.clone() })
+            .await
+        {
+            // The database is new, or its own step reports its invalid name.
+            Err(status)
+                if matches!(
+                    status.code(),
+                    tonic::Code::NotFound | tonic::Code::InvalidArgument
+                ) =>
+            {
+                Vec::new()
+            }
+            reply => reply?.into_inner().columns,
+        };
+        let path =
+            |it: &v1::ColumnClassification| format!("{}.{}.{}", it.schema, it.relation, it.column);
+        for (name, tag) in &spec.columns {
+            if tag.is_empty() {
+                return Err(Failure::usage(format!(
+                    "{name} has an empty tag; to unmask it, write {HARMLESS}"
+                )));
+            }
+            let old = known
+                .iter()
+                .find(|it| path(it) == *name)
+                .map_or("unclassified", |it| if it.tag.is_empty() { HARMLESS } else { &it.tag });
+            let (label, details) =
+                (format!("tag of {name} in {database}"), vec![format!("{old} → {tag}")]);
+            let [schema, relation, column] = parts(name)?;
+            let (database, tag) =
+                (database.clone(), if tag == HARMLESS { String::new() } else { tag.clone() });
+            let set = v1::OverrideClassification {
+                database,
+                schema,
+                relation,
+                column,
+                tag,
+                reason: TAG_REASON.to_owned(),
+                allow_missing_column: false,
+            };
+            steps.push(Step {
+                action: Action::Change,
+                label,
+                details,
+                change: command(Command::OverrideClassification(set)),
+            });
+        }
+        for old in known
+            .into_iter()
+            .filter(|it| it.reason == TAG_REASON && !spec.columns.contains_key(&path(it)))
+        {
+            let label = format!("tag of {} in {database}", path(&old));
+            let v1::ColumnClassification { schema, relation, column, .. } = old;
+            let reset =
+                v1::ResetClassification { database: database.clone(), schema, relation, column };
+            steps.push(Step::remove(label, command(Command::ResetClassification(reset))));
+        }
+    }
+    Ok(steps)
+}
+
+pub(super) async fn policy(admin: &mut AdminClient, proposed: &[PolicyFile]) -> Result<Step> {
+    let in_force = files::in_force(admin).await?;
+    let diff = writ_node::text_diff::unified(
+        "in force",
+        "proposed",
+        writ_policy::changed_files(&in_force, proposed),
+    );
+    let policies = Some(v1::PolicySet { files: proposed.iter().map(Into::into).collect() });
+    let apply =
+        v1::ApplyPolicies { policies, replaces: policy_digest(&in_force), plan: String::new() };
+    let details = if diff.is_empty() { "the order of the files changes" } else { &diff }
+        .lines()
+        .map(str::to_owned)
+        .collect();
+    Ok(Step {
+        action: Action::Change,
+        label: "policy".to_owned(),
+        details,
+        change: command(Command::ApplyPolicies(apply)),
+    })
+}
+
+/// Returns the templates in `directory` that are neither active nor pending, and the steps that revoke the unlisted ones.
+pub(super) async fn templates(
+    admin: &mut AdminClient,
+    directory: &Path,
+) -> Result<(Vec<TemplateStep>, Vec<Step>)> {
+    let mut open = Vec::new();
+    for listed in admin
+        .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
+        .await?
+        .into_inner()
+        .approvals
+    {
+        let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
+        if let Some(template) = listed.request.and_then(|it| it.template).filter(|_| is_open) {
+            // The list has only the start of the SQL.
+            let whole =
+                admin.show_approval(v1::ShowApprovalRequest { id: listed.id.clone() }).await?;
+            open.push((listed.id, template, whole.into_inner().request.unwrap_or_default()));
+        }
+    }
+    let settings = |template: &v1::Template, sql: &str| {
+        let mut value = templates::terms(template);
+        value["sql"] = json!(sql);
+        value
+    };
+    let mut proposals = Vec::new();
+    for path in files::ending_with(directory, &[".yaml", ".yml"])? {
+        let (database, proposal) = templates::read(&path)?;
+        let (name, new) =
+            (&proposal.template.name, settings(&(&proposal.template).into(), &proposal.sql));
+        let versions = open.extract_if(.., |(_, template, it)| {
+            template.name == *name
+                && (it.database == database || qualified(&it.environment, &it.database) == database)
+        });
+        let versions: Vec<_> =
+            versions.map(|(_, template, it)| settings(&template, &it.statement_text)).collect();
+        if !versions.contains(&new) {
+            proposals.push(Step::set(
+                format!("template {name} in {database}"),
+                versions.last(),
+                &new,
+                (database, proposal),
+            ));
+        }
+    }
+    let revoked = open.into_iter().map(|(id, template, request)| {
+        let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
+        Step::remove(
+            format!("template {} in {}", template.name, request.database),
+            command(Command::RevokeApproval(revoke)),
+        )
+    });
+    Ok((proposals, revoked.collect()))
+}
