@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::ProviderSettings;
+use writ_control_core::identity::administrator_rule::BOOTSTRAP_USER;
 use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::{Principal, PrincipalId, PrincipalKind};
 use writ_node::token::Audience;
@@ -17,8 +19,6 @@ use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
 use crate::rotation;
 use crate::start_error::StartError;
 
-/// The first administrator's name, unless the configuration names one.
-const ADMIN: &str = "admin";
 /// The name of the identity provider from the configuration.
 const PROVIDER: &str = "sso";
 
@@ -26,7 +26,7 @@ const PROVIDER: &str = "sso";
 fn first_administrator(
     login: Option<&FirstLogin>,
 ) -> Result<(PrincipalId, Option<FederationCommand>), StartError> {
-    let name = login.map_or(ADMIN, |login| &login.admin).to_lowercase();
+    let name = login.map_or(BOOTSTRAP_USER, |login| &login.admin).to_lowercase();
     let admin = PrincipalId::new(PrincipalKind::User, &name)?;
     let Some((issuer, client_id)) = login.and_then(|it| it.provider.clone()) else {
         return Ok((admin, None));
@@ -75,6 +75,11 @@ pub(crate) async fn bootstrap(
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     keys.follow(&state)?;
+    // C8: with several nodes, `writ cluster finalize` stores it.
+    if state.last.0 > 0 && state.remembered.rule.is_none() && leader.standing().borrow().is_alone()
+    {
+        leader.submit(ActorName::System, ClusterCommand::StoreAdministratorRule.into()).await?;
+    }
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.

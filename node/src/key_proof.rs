@@ -25,6 +25,8 @@ pub enum ProofPurpose {
     Backup,
     /// Inviting another control plane node from a control plane host.
     NodeInvitation,
+    /// Turning off the two-administrator rule from a control plane host.
+    Recovery,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -7,6 +7,7 @@ import pytest
 
 from approvals.helpers import approve, refusal, show, wait_for_edge, writ_json
 from console.browsing import open_console, shows
+from console.test_notifications import Receiver
 from testkit.dev import SSN, until
 
 pytestmark = [pytest.mark.control]
@@ -114,3 +115,26 @@ def test_a_login_method_and_an_approvers_invitation_need_a_confirmation(dev):
     refusal(dev, "identities", "confirm", invited["name"], token="ADMIN")
     dev.writ("identities", "confirm", invited["name"], token="DBA2")
     assert "You are user:otto" in log_in().stdout
+
+
+def test_the_rule_outlasts_the_second_administrator_until_a_recovery(new_dev, chromium):
+    dev, receiver = new_dev().start(), Receiver()
+    dev.writ("channels", "add", "quiet", "--webhook", receiver.url, "--allow-private", "--event", "edge.silent", token="ADMIN")
+    assert "rule is off" in dev.writ("cluster", "status", token="ADMIN").stdout
+    dev.add_second_administrator()
+    assert "rule is on" in dev.writ("doctor", token="ADMIN", check=False).stdout
+    page = open_console(dev, chromium, "ADMIN")
+    page.goto("/system")
+    shows(page, "Two-administrator rule: On")
+    dev.approved("cluster", "two-administrators", "off")
+    dev.writ("cluster", "two-administrators", "on", token="ADMIN")
+
+    dev.writ("identities", "disable", "user:dboris", token="ADMIN")
+    change = "identities", "groups", "user:dana", "dba"
+    assert requested(dev, *change) and requested(dev, "cluster", "two-administrators", "off")
+    config = dev.work / "control-plane.toml"
+    config.write_text(f'data_dir = "{dev.dir}/control-plane"\nlisten = "127.0.0.1:{dev.port_base}"\nhost_names = ["localhost"]\n')
+    dev.writ("cluster", "recover", "--single-administrator", "--config", config)
+    dev.writ(*change, token="ADMIN")
+    until("the notification", lambda: "turned off by a recovery" in str(receiver.accepted()))
+    assert {it["type"] for it in receiver.accepted()} == {"two_administrators.changed"}

@@ -74,6 +74,15 @@ pub(crate) enum ClusterCommand {
         /// User to invite
         #[arg(default_value = "user:admin")]
         id: String,
+        /// Instead, turn off the two-administrator rule, and notify every channel
+        #[arg(long, conflicts_with = "id")]
+        single_administrator: bool,
+    },
+    /// Turn the two-administrator rule on, or off with another administrator's approval
+    TwoAdministrators {
+        /// New state of the rule
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
     },
     /// Back up the keys and the event log (run on a running control plane node)
     ///

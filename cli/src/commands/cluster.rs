@@ -45,20 +45,16 @@ pub(crate) async fn run(
         ClusterCommand::RotateKeys { overlap, force, .. } => {
             key_rotation::rotate(settings, overlap, force).await
         }
-        ClusterCommand::Finalize => {
-            match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    return Err(Failure::no(
-                        "the leader runs an older version; upgrade all nodes first",
-                    ));
-                }
-                finalized => drop(finalized?),
-            }
-            let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
-            crate::output::sentence(settings.format, said, &json!({ "final": true }));
-            Ok(CommandOutcome::Done)
+        ClusterCommand::Finalize => finalize(settings).await,
+        ClusterCommand::TwoAdministrators { state } => {
+            set_rule(settings.format, settings, state == "on").await
         }
-        ClusterCommand::Recover { config, id } => recover(settings, config.as_deref(), &id).await,
+        ClusterCommand::Recover { config, single_administrator: true, .. } => {
+            set_rule(settings.format, &members::for_recovery(config.as_deref())?, false).await
+        }
+        ClusterCommand::Recover { config, id, .. } => {
+            recover(settings, config.as_deref(), &id).await
+        }
         ClusterCommand::Backup { file, config, new_recovery_key } => {
             backups::make(
                 settings,
@@ -80,6 +76,46 @@ pub(crate) async fn run(
         ClusterCommand::DeclareRestore { config } => backups::declare(settings, config.as_deref()),
         ClusterCommand::Events { from, follow } => events(settings, from, follow).await,
     }
+}
+
+async fn finalize(settings: &ClientSettings) -> Result<CommandOutcome> {
+    match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            return Err(Failure::no("the leader runs an older version; upgrade all nodes first"));
+        }
+        finalized => drop(finalized?),
+    }
+    let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
+    crate::output::sentence(settings.format, said, &json!({ "final": true }));
+    Ok(CommandOutcome::Done)
+}
+
+pub(crate) fn describe_rule(enabled: bool) -> &'static str {
+    match enabled {
+        true => "the two-administrator rule is on",
+        false => {
+            "the two-administrator rule is off; it turns on when a further administrator logs in"
+        }
+    }
+}
+
+async fn set_rule(
+    format: OutputFormat,
+    caller: &ClientSettings,
+    enabled: bool,
+) -> Result<CommandOutcome> {
+    let (mut admin, request) =
+        (client::connect(caller).await?, v1::SetAdministratorRuleRequest { enabled });
+    client::once_approved(&mut admin, false, async |admin| {
+        admin.set_administrator_rule(request).await
+    })
+    .await?;
+    crate::output::sentence(
+        format,
+        describe_rule(enabled),
+        &json!({ "two_administrators": enabled }),
+    );
+    Ok(CommandOutcome::Done)
 }
 
 #[allow(clippy::unnecessary_wraps)] // as all commands answer
@@ -164,6 +200,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
         "recorded": reply.last_event_in_lake, "unrecorded": reply.lake_problem, "diverged": reply.diverged,
         "level": reply.level, "upgrade": upgrade, "address": setup::token::cluster_address(settings, reply.cluster.clone()),
+        "two_administrators": reply.two_administrators, "rule_summary": describe_rule(reply.two_administrators),
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
         "keys_summary": reply.keys.as_ref().map(key_rotation::summary).unwrap_or_default(),
     });
@@ -180,6 +217,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("Lake error", "unrecorded"),
         ("Replaced log", "diverged"),
         ("Upgrade", "upgrade"),
+        ("Changes", "rule_summary"),
         ("Keys", "keys_summary"),
         ("Address", "address"),
     ];

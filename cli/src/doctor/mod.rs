@@ -126,6 +126,10 @@ async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result
     cluster::check_clocks(report, &status, &nodes.edges, local_now);
     cluster::check_audit(report, &status, &nodes.edges);
     cluster::check_backup(report, &status);
+    report.otherwise_ok(
+        "administrators",
+        crate::commands::cluster::describe_rule(status.two_administrators),
+    );
     let environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     databases::check_environments(report, &environments);
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;

@@ -133,3 +133,21 @@ fn as_member(_config: &ControlPlaneFile) -> Result<ClientSettings> {
 async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str) -> Result<u64> {
     Err(super::startup::absent("control-plane"))
 }
+
+/// Returns the settings with which this machine turns off the two-administrator rule.
+#[cfg(feature = "control-plane")]
+pub(crate) fn for_recovery(config: Option<&std::path::Path>) -> Result<ClientSettings> {
+    let config: ControlPlaneFile = super::load_or_standard(config)?;
+    let proof = writ_control_plane::recovery_proof(&config.data_dir, super::startup::now());
+    let failed = |error| {
+        crate::failure::Failure::no(format!(
+            "{error}; run this on a control plane machine, as the service's user"
+        ))
+    };
+    Ok(super::with_proof(&config, proof.map_err(failed)?))
+}
+
+#[cfg(not(feature = "control-plane"))]
+pub(crate) fn for_recovery(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
+    Err(super::startup::absent("control-plane"))
+}

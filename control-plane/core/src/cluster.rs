@@ -12,6 +12,7 @@ use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, level_raised, needs, needs_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LEVEL};
+use crate::identity::administrator_rule;
 use crate::key_rotation::{self, KeyCommand};
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
@@ -43,6 +44,12 @@ pub enum ClusterCommand {
     },
     /// Raises the log level to this version's. Earlier versions can no longer start on the log.
     FinalizeUpgrade,
+    /// Stores the two-administrator rule as it is, if the log lacks it. Only the system may submit this.
+    StoreAdministratorRule,
+    /// Turns the two-administrator rule on or off.
+    SetAdministratorRule {
+        enabled: bool,
+    },
     /// Performs a step of a key rotation.
     Keys(KeyCommand),
 }
@@ -115,7 +122,12 @@ pub(crate) fn decide(
         }
         ClusterCommand::FinalizeUpgrade => {
             needs(state, actor, &[GROUP_ADMINS])?;
-            Ok(raised(state).into_iter().collect())
+            Ok(raised(state).into_iter().chain(administrator_rule::initial(state, at)).collect())
+        }
+        ClusterCommand::StoreAdministratorRule => needs_system(actor)
+            .map(|()| administrator_rule::initial(state, at).into_iter().collect()),
+        ClusterCommand::SetAdministratorRule { enabled } => {
+            administrator_rule::set(state, (actor, at), *enabled)
         }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }

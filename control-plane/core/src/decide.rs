@@ -25,7 +25,8 @@ pub fn decide(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let events = decide_part(state, submission, check_policies)?;
+    let mut events = decide_part(state, submission, check_policies)?;
+    events.extend(identity::administrator_rule::turned_on(state, submission, &events));
     match submission.command {
         // A trust has its own confirmation. Approvals are frequent, and have their own rules.
         Command::Federation(_) | Command::Approvals(_) => Ok(events),

@@ -6,7 +6,7 @@ use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, approval_events, deployment_events, notification_events};
 use crate::federation::evolve as federation;
-use crate::identity::{invitation, password, principals, tokens};
+use crate::identity::{administrator_rule as rule, invitation, password, principals, tokens};
 use crate::state::ControlState;
 use crate::{cluster, databases, fleet, key_rotation, notifications, restore, scim};
 
@@ -26,7 +26,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::KeysStaged { token_key, ca } => key_rotation::staged(state, token_key, *ca),
         Event::KeysRotated { .. } => key_rotation::rotated(state, envelope),
         Event::KeysRetired {} => key_rotation::retired(state),
-        Event::SessionKilled { .. } | Event::LoggedIn { .. } => {}
+        Event::SessionKilled { .. } => {}
+        Event::LoggedIn { id, .. } => rule::logged_in(state, id),
+        Event::TwoAdministratorRuleSet { enabled, .. } => rule::was_set(state, *enabled),
         Event::WorkloadAdmitted { .. } => crate::fleet::workloads::admitted(state, envelope),
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),

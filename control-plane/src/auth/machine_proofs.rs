@@ -12,7 +12,7 @@ use crate::pki::key_files::known_token_key;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::start_error::StartError;
 
-/// The placeholder principal in proofs for backups and node invitations.
+/// The placeholder principal in proofs that concern no principal.
 const BACKUP: &str = "service:backup";
 
 /// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
@@ -22,25 +22,34 @@ pub fn machine_proof(
     invited: &PrincipalId,
     now: Timestamp,
 ) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
-    let purpose = ProofPurpose::ControlPlaneMachine;
-    Ok(key_proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
+    proof(data_dir, ProofPurpose::ControlPlaneMachine, invited, now)
 }
 
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
 /// who can read the keys could read the log anyway.
 pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
-    let backup: PrincipalId = BACKUP.parse()?;
-    Ok(key_proof::make(ProofPurpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
+    proof(data_dir, ProofPurpose::Backup, &BACKUP.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
 /// the keys, which the caller could copy anyway.
 pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    proof(data_dir, ProofPurpose::NodeInvitation, &BACKUP.parse()?, now)
+}
+
+/// Returns a proof of access to the keys that authorizes turning off the two-administrator rule.
+pub fn recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    proof(data_dir, ProofPurpose::Recovery, &BACKUP.parse()?, now)
+}
+
+fn proof(
+    data_dir: &Path,
+    purpose: ProofPurpose,
+    subject: &PrincipalId,
+    now: Timestamp,
+) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
-    let nobody: PrincipalId = BACKUP.parse()?;
-    Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
+    Ok(key_proof::make(purpose, subject, now, &key.id, key.pkcs8.expose())?)
 }
 
 /// Returns the principal that the request's proof names, if the proof is valid for `purpose`. C6: the previous key

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, Command, ControlState, GROUP_ADMINS, PendingLoginChange, databases, identity,
+    ActorName, Approval, Command, ControlState, GROUP_ADMINS, PendingLoginChange, databases,
+    identity,
 };
 use writ_model::config::Environment;
 use writ_model::{ApprovalId, DatabaseName, EventSeq, PrincipalId, database_reference};
@@ -489,6 +491,23 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
         Ok(Response::new(self.status(is_led)))
+    }
+
+    async fn set_administrator_rule(
+        &self,
+        request: Request<v1::SetAdministratorRuleRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let command =
+            ClusterCommand::SetAdministratorRule { enabled: request.get_ref().enabled }.into();
+        let outcome = match request.extensions().get() {
+            Some(auth::RequestSender::Machine(_)) => self
+                .leader
+                .submit(ActorName::System, command)
+                .await
+                .map_err(|error| status(&error))?,
+            _ => self.submit_change(&auth::caller(&request)?, command, String::new()).await?,
+        };
+        Ok(Response::new(submit_reply(&outcome)))
     }
 
     type BackupStream = WatchStream<v1::StoredEvents>;

@@ -34,6 +34,7 @@ impl AdminHandler {
         });
         v1::ClusterStatusReply {
             node: metrics.id,
+            two_administrators: state.needs_two_administrators(self.leader.log_time()),
             leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
             term: metrics.current_term,
             last_applied: metrics.last_applied.map_or(0, |id| id.index),

@@ -1,7 +1,7 @@
 //! The rows of the table of operations.
 
 use writ_control_core::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
-use writ_node::key_proof::ProofPurpose::{Backup, ControlPlaneMachine, NodeInvitation};
+use writ_node::key_proof::ProofPurpose::{Backup, ControlPlaneMachine, NodeInvitation, Recovery};
 
 use super::terms::Credential::{
     ControlNode, Edge, InMessage, Machine, Node, Public, ScimToken, Token, TokenOrDelegation,
@@ -241,6 +241,9 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
     admin("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
         route("GET", "/cluster", "get_cluster", "Get the status of the control plane."),
+    ]),
+    admin("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).http(&[
+        route("PUT", "/cluster/two-administrators", "set_administrator_rule", "Turn the two-administrator rule on or off."),
     ]),
     admin("Backup", Machine(Backup), NONE).routing(Local),
     cluster("ShowCa", Public, NONE),

@@ -8,7 +8,7 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use writ_control_plane::operations::OPERATIONS;
-use writ_control_plane::{backup_proof, machine_proof, node_proof};
+use writ_control_plane::{backup_proof, machine_proof, node_proof, recovery_proof};
 use writ_node::enroll_or_load;
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
@@ -25,7 +25,7 @@ const DBA: &str = "ShowClassification ListRules ListEdges";
 const AUDITOR: &str =
     "ShowPolicies ListEvents ListIdentities ListPasswords ListTrusts ListChannels ClusterStatus";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel IssueJoinToken \
-    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys";
+    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
     FindApprovals SuspendTemplate ReportDeployment";
 
@@ -125,6 +125,8 @@ async fn each_role_can_call_only_its_own_methods() {
     let (dir, now) = (world.running.ca_file.parent().expect("the data directory"), ports().clock);
     bearer("a backup", &backup_proof(dir, now()).expect("a proof"), &["Backup"]).await;
     bearer("a join", &node_proof(dir, now()).expect("a proof"), &["InviteNode PromoteNode"]).await;
+    bearer("a recovery", &recovery_proof(dir, now()).expect("a proof"), &["SetAdministratorRule"])
+        .await;
     let invited = "user:dba".parse().expect("an id");
     bearer("an invitation", &machine_proof(dir, &invited, now()).expect("a proof"), &["Invite"])
         .await;

@@ -101,6 +101,7 @@ async fn an_invitation_says_whether_another_administrator_has_to_stand_for_it() 
     let world = World::new().await;
     world.add("user:dana", &["developers"], "").await;
     world.add("user:ben", &["dba"], "").await;
+    world.person("user:first", &["admins"], "").await;
     world.person("user:eve", &["admins"], "").await;
     for (who, confirmed) in [("user:dana", true), ("user:ben", false)] {
         let request = v1::InviteRequest { principal: who.to_owned(), valid_ms: 0 };
@@ -122,6 +123,7 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
     world.shop().await;
     let mut edge = world.edge("edge-1").await;
     let mut audrey = world.person("user:audrey", &["auditors"], "").await;
+    world.person("user:first", &["admins"], "").await;
     let mut ada = world.person("user:ada", &["admins"], "").await;
     let ca_pem = a_ca();
     let certificates =

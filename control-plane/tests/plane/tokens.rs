@@ -104,6 +104,7 @@ async fn an_answer_stands_for_its_own_request_alone() {
 async fn an_answer_that_comes_again_brings_nothing_back() {
     let world = World::new().await;
     world.add("service:batch", &[], "").await;
+    world.person("user:first", &["admins"], "").await;
     world.add("user:ada", &["admins"], "").await;
     let adas_token = world.token_of("user:ada").await;
     let mut ada = world.with_token(&adas_token);

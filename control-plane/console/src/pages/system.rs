@@ -125,6 +125,10 @@ async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
             p.notice.warning { strong { "The lake's copy of the event log is not current: " } (Untrusted(problem)) }
         }
         (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
+        p {
+            "Two-administrator rule: "
+            @if status.two_administrators { (badge(Tone::Good, "On")) } @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
+        }
         p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.last_event_in_lake)) "." }
     })
 }

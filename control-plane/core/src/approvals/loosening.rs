@@ -124,17 +124,7 @@ pub(super) fn of(state: &ControlState, at: Timestamp, events: &[Event]) -> Vec<L
             Event::PrincipalGroupsSet { id, groups } => {
                 (sets_groups(state, &guarded, id, groups)?, Value::Null)
             }
-            Event::PrincipalEnabled { id } => {
-                let principal = state.principals.get(id).filter(|it| it.disabled)?;
-                // A service keeps its passwords and workload rules while it is disabled.
-                let action = match among(&guarded.privileged, &principal.groups) {
-                    Some(groups) => format!("enable {id}, a member of {groups}"),
-                    None => {
-                        (id.kind() == PrincipalKind::Service).then(|| format!("enable {id}"))?
-                    }
-                };
-                (action, json!(principal))
-            }
+            Event::PrincipalEnabled { id } => enables(state, &guarded, id)?,
             Event::TokenIssued { token } => (issues_token(state, at, token)?, Value::Null),
             Event::PasswordSet { id, environments, .. } => {
                 let places: Vec<&str> =
@@ -167,6 +157,9 @@ pub(super) fn of(state: &ControlState, at: Timestamp, events: &[Event]) -> Vec<L
                     Value::Null,
                 )
             }
+            Event::TwoAdministratorRuleSet { enabled: false, .. } => {
+                ("turn off the two-administrator rule".to_owned(), Value::Null)
+            }
             _ => return None,
         };
         Some(Loosening { action, content })
@@ -176,6 +169,20 @@ pub(super) fn of(state: &ControlState, at: Timestamp, events: &[Event]) -> Vec<L
         all.extend(newly_privileged(state, &guarded, events));
     }
     all
+}
+
+fn enables(
+    state: &ControlState,
+    guarded: &GuardedGroups,
+    id: &PrincipalId,
+) -> Option<(String, Value)> {
+    let principal = state.principals.get(id).filter(|it| it.disabled)?;
+    // A service keeps its passwords and workload rules while it is disabled.
+    let action = match among(&guarded.privileged, &principal.groups) {
+        Some(groups) => format!("enable {id}, a member of {groups}"),
+        None => (id.kind() == PrincipalKind::Service).then(|| format!("enable {id}"))?,
+    };
+    Some((action, json!(principal)))
 }
 
 /// Describes a token unless it acts for a user, who is then its issuer and gains nothing by it.

@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 14;
+pub const LEVEL: u32 = 15;
+/// The level that made the two-administrator rule a stored setting.
+const STORED_RULE_LEVEL: u32 = 15;
 /// The level that added deployments, and the limit in impact reports.
 pub(crate) const MIGRATION_LEVEL: u32 = 14;
 /// The level that added the writer role of databases.
@@ -520,6 +522,10 @@ pub enum Event {
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {
         accounts: Vec<ReviewedAccount>,
+    },
+    TwoAdministratorRuleSet {
+        enabled: bool,
+        cause: crate::identity::administrator_rule::RuleChangeCause,
     },
     /// A command was refused for lack of permission.
     CommandRefused {

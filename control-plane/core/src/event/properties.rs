@@ -4,7 +4,7 @@ use writ_model::ApprovalId;
 
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
-    MIGRATION_LEVEL, PROTECTION_LEVEL, WRITER_LEVEL,
+    MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
 };
 use crate::notifications::message::NotificationKind;
 
@@ -116,6 +116,7 @@ impl Event {
             | Self::ControlNodeJoined { .. }
             | Self::ControlNodeRemoved { .. }
             | Self::AccessReviewed { .. }
+            | Self::TwoAdministratorRuleSet { .. }
             | Self::CommandRefused { .. }
             | federation_events!()
             | notification_events!()
@@ -239,6 +240,7 @@ impl Event {
             notification_events!() => CONSOLE_LEVEL,
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
             Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
+            Self::TwoAdministratorRuleSet { .. } => STORED_RULE_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,

@@ -1,8 +1,7 @@
 //! The two-administrator rule (C6).
 //!
-//! Once there are two administrators, any action that would let one impersonate another user needs
-//! the second. Anyone who was an administrator within the last day still counts, so nobody can
-//! bypass the rule by removing the others.
+//! While the rule is on, any action that would let one administrator impersonate another user needs a second one.
+//! Administrators are counted only in a log that does not store the rule yet; see [`super::administrator_rule`].
 
 use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
@@ -29,6 +28,9 @@ pub struct UserHistory {
     /// Users who could once log in. Entries are never removed, so that a single administrator
     /// cannot re-invite such a user and impersonate them.
     pub people: PersistentMap<PrincipalId, Timestamp>,
+    /// The two-administrator rule, once the log stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rule: Option<super::administrator_rule::AdministratorRule>,
 }
 
 fn is_recent(since: Timestamp, at: Timestamp) -> bool {
@@ -84,14 +86,24 @@ impl ControlState {
         }
     }
 
-    /// Returns true if an administrator other than `by` exists, or existed within the last day.
-    pub(crate) fn has_another_administrator(&self, by: &ActorName, at: Timestamp) -> bool {
-        self.administrators(at).any(|id| *by != ActorName::Principal(id.clone()))
+    /// Returns true if the two-administrator rule is on.
+    #[must_use]
+    pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
+        let counted = || self.administrators(at).min() != self.administrators(at).max();
+        self.remembered.rule.as_ref().map_or_else(counted, |it| it.enabled)
     }
 
-    /// Returns true if there are two administrators, or were within the last day. If `caller` is one, it
-    /// counts even without a login key.
+    /// Returns true if the rule applies to the administrator `by`.
+    pub(crate) fn has_another_administrator(&self, by: &ActorName, at: Timestamp) -> bool {
+        let counted = || self.administrators(at).any(|id| *by != ActorName::Principal(id.clone()));
+        self.remembered.rule.as_ref().map_or_else(counted, |it| it.enabled)
+    }
+
+    /// Returns true if the rule applies to `caller`, who need not be an administrator.
     pub(crate) fn has_two_administrators(&self, caller: &PrincipalId, at: Timestamp) -> bool {
+        if let Some(rule) = &self.remembered.rule {
+            return rule.enabled;
+        }
         let is_one =
             caller.kind() == PrincipalKind::User && self.is_member(caller, &[GROUP_ADMINS]);
         let first = if is_one { Some(caller) } else { self.administrators(at).next() };
@@ -165,7 +177,7 @@ pub(crate) fn are_deciding<'a>(mut groups: impl Iterator<Item = &'a str>) -> boo
 pub(crate) fn remember(state: &mut ControlState, at: Timestamp, id: &PrincipalId, is_first: bool) {
     let (administers, logged_in) =
         (is_first || state.administers(id, at), state.ever_logged_in(id));
-    let UserHistory { administrators, people } = &mut state.remembered;
+    let UserHistory { administrators, people, .. } = &mut state.remembered;
     administrators.retain(|_, since| is_recent(*since, at));
     if administers {
         administrators.insert(id.clone(), at);

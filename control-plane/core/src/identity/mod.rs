@@ -13,6 +13,7 @@ use crate::refusal::Refusal;
 use crate::scim;
 use crate::state::ControlState;
 
+pub mod administrator_rule;
 pub mod administrators;
 pub mod credential_issuers;
 pub mod delegations;

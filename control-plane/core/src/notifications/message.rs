@@ -13,6 +13,7 @@ use crate::approvals::approval::{Approval, ApprovalRequest};
 use crate::approvals::summary;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
+use crate::identity::administrator_rule::RuleChangeCause;
 use crate::state::ControlState;
 
 /// The kind of a notification. Its text form is the webhook's `type`.
@@ -30,6 +31,8 @@ pub enum NotificationKind {
     ChannelTest,
     ConfirmationRequested,
     EmergencyAccess,
+    /// No filter can select or exclude this kind.
+    AdministratorRule,
 }
 
 const KINDS: [(NotificationKind, &str); 9] = [
@@ -61,7 +64,12 @@ impl NotificationKind {
 impl fmt::Display for NotificationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let known = KINDS.iter().find(|(kind, _)| kind == self);
-        f.write_str(known.map_or("channel.test", |(_, name)| name))
+        let other = if *self == Self::AdministratorRule {
+            "two_administrators.changed"
+        } else {
+            "channel.test"
+        };
+        f.write_str(known.map_or(other, |(_, name)| name))
     }
 }
 
@@ -127,8 +135,31 @@ impl Notification {
     pub fn of(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         match envelope.event.approval() {
             Some(id) => Self::about_approval(state, envelope, id),
-            None => Self::about_edge(state, envelope),
+            None => Self::about_rule(envelope).or_else(|| Self::about_edge(state, envelope)),
         }
+    }
+
+    fn about_rule(envelope: &EventEnvelope) -> Option<Self> {
+        let Event::TwoAdministratorRuleSet { enabled, cause } = envelope.event else { return None };
+        let state = if enabled { "on" } else { "off" };
+        let how = match cause {
+            RuleChangeCause::Initial => return None,
+            RuleChangeCause::SecondAdministrator => {
+                "because there is a second administrator".to_owned()
+            }
+            RuleChangeCause::Command => format!("by {}", envelope.actor),
+            RuleChangeCause::Recovery => "by a recovery on a control plane machine".to_owned(),
+        };
+        Some(Self {
+            id: message_id(envelope),
+            kind: NotificationKind::AdministratorRule,
+            at: envelope.at,
+            title: format!("Two-administrator rule {state}"),
+            summary: format!("the two-administrator rule was turned {state} {how}"),
+            path: SYSTEM_PAGE.to_owned(),
+            expires_at: None,
+            facts: NotificationFacts::default(),
+        })
     }
 
     fn about_approval(
@@ -277,6 +308,9 @@ impl ChannelFilter {
     /// Returns true if a channel with this filter receives `message`.
     #[must_use]
     pub fn matches(&self, message: &Notification) -> bool {
+        if message.kind == NotificationKind::AdministratorRule {
+            return true;
+        }
         let Self { environments, groups, events } = self;
         let NotificationFacts { environment, approvers, .. } = &message.facts;
         // An emergency also needs an approver, and a request without a statement applies in every environment.

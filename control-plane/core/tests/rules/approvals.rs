@@ -1,6 +1,7 @@
 //! Tests of approval requests, votes and grants (C4).
 
 mod access;
+mod administrator_rule;
 mod config_changes;
 mod deployments;
 mod steps;

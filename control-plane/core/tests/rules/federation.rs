@@ -342,3 +342,31 @@ fn an_issuer_needs_tls_unless_it_is_on_this_machine() {
         ProviderSettings::new("https://accounts.google.com".into(), "id".into()).check().is_err()
     );
 }
+
+#[test]
+fn confirming_the_first_administrator_does_not_turn_a_stored_rule_off() {
+    use writ_control_core::cluster::ClusterCommand::StoreAdministratorRule;
+    use writ_control_core::identity::IdentityCommand::ConfirmInvitation;
+    for is_stored in [true, false] {
+        let (mut world, ada) = (World::empty(), "user:ada@example.com");
+        let (admin, token_key) =
+            (principal(ada, &["admins"], None), World::new().state.token_keys[0].clone());
+        let provider = FederationCommand::BootstrapProvider {
+            name: "okta".parse().expect("a name"),
+            settings: Box::new(settings("okta")),
+            admin: admin.id.clone(),
+        };
+        let start =
+            [Command::Bootstrap { cluster: "c1".into(), admin, token_key }, provider.into()];
+        for command in start.into_iter().chain(is_stored.then(|| StoreAdministratorRule.into())) {
+            world.ok(ActorName::System, command);
+        }
+        employee(&mut world, "ada", "Staff");
+        world.ok(person(ada), add(map("Platform", "admins")));
+        let bob = employee(&mut world, "bob", "Platform");
+        world.later(48 * 3_600_000);
+        assert!(world.state.needs_two_administrators(world.now));
+        world.ok(person(&bob), ConfirmInvitation { invitation: ada.into() }.into());
+        assert_eq!(world.state.needs_two_administrators(world.now), is_stored);
+    }
+}
