@@ -22,6 +22,8 @@ use crate::view::{Page, Tone, badge, counted, fact, link, live, text_fact, time}
 
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const OUTCOME_WAIT: Duration = Duration::from_millis(700);
+/// The same for a deployment that has its report. Its query is larger, and would miss the short wait every time.
+const STATEMENTS_WAIT: Duration = Duration::from_secs(10);
 /// The time after the last vote during which the page keeps asking for the outcome.
 const OUTCOME_EXPECTED: i64 = 10 * time::MINUTE;
 /// The maximum number of sensitive columns that are listed.
@@ -330,7 +332,11 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
     // The task outlives the wait, so that the next update finds an open connection.
     let user = user.clone();
     let task = tokio::spawn(async move { user.lake().await?.rows(query).await });
-    tokio::time::timeout(OUTCOME_WAIT, task).await.ok()?.ok()
+    let is_reported = approval.run().is_some_and(|run| run.report.is_some());
+    tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { OUTCOME_WAIT }, task)
+        .await
+        .ok()?
+        .ok()
 }
 
 /// Returns the color, the title and the explanation of a request's state.
