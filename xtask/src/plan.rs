@@ -24,11 +24,12 @@ pub(crate) struct Stage {
 }
 
 /// Builds `writ` with no optional feature and with each one alone, and then with all of them again.
-/// `--workspace` keeps the features of the dependencies, so that they are not rebuilt.
+/// `--workspace` keeps the features of the dependencies, so that they are not rebuilt. The builds give way to the
+/// tests beside them, which have deadlines.
 const FEATURE_BUILDS: &str = "\
 trap 'cargo build --quiet --workspace' EXIT
 for feature in '' writ/control-plane writ/edge writ/lake; do
-  cargo build --quiet --workspace --bin writ --no-default-features --features \"$feature\"
+  nice -n 19 cargo build --quiet --workspace --bin writ --no-default-features --features \"$feature\"
 done";
 
 /// The instruction count needs an optimized build, for which Clippy's driver would generate other code.
