@@ -64,10 +64,10 @@ def read_env_file(path):
 
 
 def is_alive(pid):
-    """Returns whether a process exists and is not a zombie."""
+    """Returns whether a process has a running thread. A zombie's other threads can still hold its sockets."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8") as file:
-            return file.read().rsplit(")", 1)[1].split()[0] not in "ZX"
+            return file.read().rsplit(")", 1)[1].split()[0] not in "ZX" or len(os.listdir(f"/proc/{pid}/task")) > 1
     except (FileNotFoundError, ProcessLookupError):
         return False
 
