@@ -91,7 +91,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     Ok(CommandOutcome::Done)
 }
 
-/// Makes the changes, and adds the results to `value`. Returns the lines that say what is left to do.
+/// Makes the changes, and adds the results to `value`. Returns the user's next steps as text.
 async fn execute(
     (settings, admin): (&ClientSettings, &mut AdminClient),
     ApplyPlan { mut steps, templates }: ApplyPlan,
