@@ -87,7 +87,25 @@ def test_a_write_that_does_not_answer_has_an_unknown_outcome(dev):
         until("the statements", lambda: dev.direct(ASLEEP) == "2")
         dev.writ("identities", "disable", "service:stubborn", token="ADMIN")
         assert [it.exception().sqlstate for it in runs] == ["08007", "57P01"]
-    dev.direct(ASLEEP.replace("*", "pg_terminate_backend(pid, 30000)"))
+    until("the backend's end", lambda: dev.direct(ASLEEP) == "0", 30)
+
+
+@pytest.mark.parametrize("name, rows", [("revoked", "0"), ("cancelled", "1")])
+def test_a_pipelined_write_starts_after_a_cancel_request_but_not_after_a_revocation(dev, name, rows):
+    create(dev, name, f"CREATE TABLE {name} (n int)")
+    with contextlib.closing(service(dev, name)()) as connection:
+        connection.execute(f"INSERT INTO {name} VALUES (0)")
+        connection.pgconn.enter_pipeline_mode()
+        for statement in "SELECT pg_sleep(100)", f"INSERT INTO {name} VALUES (1)":
+            connection.pgconn.send_query_params(statement.encode(), None)
+            connection.pgconn.pipeline_sync()
+        backend = until("the first statement", lambda: dev.direct(ASLEEP.replace("count(*)", "pid")))
+        if name == "revoked":
+            dev.writ("identities", "disable", f"service:{name}", token="ADMIN")
+            until("the backend's end", lambda: not dev.direct(f"SELECT 1 FROM pg_stat_activity WHERE pid = {backend}"), 60)
+        else:
+            connection.cancel()
+        until("the outcome", lambda: dev.direct(f"SELECT sum(n) FROM {name}") == rows)
 
 
 @pytest.mark.parametrize("name, value", [("simple", "1"), ("extended", "%s")])

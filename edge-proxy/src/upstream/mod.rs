@@ -233,6 +233,25 @@ pub async fn cancel(
     within(database, ConnectLimits::default().connect, work).await
 }
 
+/// Terminates the backend with this key. `target` must have that backend's login.
+///
+/// Behind another pooler, the process id is not the server's, and nothing is terminated.
+pub async fn terminate(target: ConnectTarget<'_>, key: &CancelKey) -> Result<(), ConnectError> {
+    let (database, limits) = (&target.database.at(&key.server), ConnectLimits::default());
+    let work = async {
+        let startup = [("search_path".to_owned(), "pg_catalog".to_owned())];
+        let mut connection =
+            connect(ConnectTarget { database, ..target }, &startup, &limits).await?;
+        let (backend, own) = (key.process_id, connection.cancel_key.process_id);
+        let query =
+            format!("SELECT pg_terminate_backend({backend}) WHERE pg_backend_pid() = {own}");
+        let answer = connection.query(&query).await;
+        connection.close().await;
+        answer.map(drop).map_err(|error| ConnectError::Protocol(error.to_string()))
+    };
+    within(database, limits.connect, work).await
+}
+
 async fn within<T>(
     database: &Database,
     wait: Duration,

@@ -69,6 +69,15 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
         })
 }
 
+/// Returns true if a change can commit in a later query or series than the running one. A cancel request does not stop it.
+#[must_use]
+pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
+    let later = session.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
+    let mut facts = later.filter_map(PendingReply::run).map(|run| &run.ruling.facts);
+    may_commit(session)
+        && facts.any(|it| may_change(it) || it.session.contains(&SessionEffect::TransactionEnd))
+}
+
 fn may_change(facts: &StatementFacts) -> bool {
     facts.may_write() || !facts.opaque.is_empty()
 }

@@ -13,6 +13,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
 use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::session::registry::{ActivityReport, SessionEvent};
+use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
 
 /// Returns the error for a session that the edge ends.
@@ -21,9 +22,11 @@ pub(crate) fn shutdown(reason: String) -> DiagnosticMessage {
 }
 
 impl SessionTask {
-    /// Asks the server to cancel the running statement, if there is one.
-    fn cancel_running(&self) {
-        if self.session.running_since().is_some() || closing::may_commit(&self.session) {
+    /// Asks the server to stop the running statement and any change that is queued behind it.
+    fn cancel_running(&mut self) {
+        if closing::has_queued_change(&self.session) {
+            self.terminate_upstream();
+        } else if self.session.running_since().is_some() || closing::may_commit(&self.session) {
             self.cancel_upstream(|| {});
         }
     }
@@ -115,7 +118,11 @@ impl SessionTask {
             SessionEvent::GraceEnded => self.recheck(),
             SessionEvent::Drain => self.draining = true,
             SessionEvent::Resume => self.draining = false,
-            SessionEvent::Kill if self.closing.is_some() => self.finish_closing(),
+            SessionEvent::Kill if self.closing.is_some() => {
+                // Code can ignore a cancel request.
+                self.terminate_upstream();
+                self.finish_closing();
+            }
             SessionEvent::Kill => {
                 self.close(shutdown(super::DRAINED.to_owned()), EndReason::Drained)
             }
@@ -209,18 +216,35 @@ impl SessionTask {
         });
     }
 
+    /// Returns the key of the session's backend, and a guard that keeps a pooled one from other sessions.
+    fn backend(&self) -> Option<(CancelKey, Option<CancelInFlight>)> {
+        match &self.link {
+            UpstreamLink::Own { cancel_key, .. } => Some((cancel_key.clone(), None)),
+            UpstreamLink::Shared(PooledLink { leased, .. }) => {
+                leased.as_ref().map(|it| (it.pooled.cancel_key.clone(), it.pooled.hold()))
+            }
+        }
+    }
+
+    /// Terminates the session's backend. A cancel request follows, because that works even if the server has no free connection.
+    fn terminate_upstream(&mut self) {
+        let (served, login) = (Arc::clone(&self.served), self.session.gate_mut().login());
+        let Some((key, hold)) = self.backend() else { return };
+        hold.iter().for_each(CancelInFlight::lost);
+        self.shared.background.spawn(async move {
+            let target = served.session_target(login).unwrap_or_else(|| served.target());
+            let terminated = Box::pin(crate::upstream::terminate(target, &key)).await;
+            if let Err(reason) = terminated.and(crate::upstream::cancel(target, &key).await) {
+                tracing::warn!(%reason, "could not terminate the backend of a closed session");
+            }
+        });
+    }
+
     /// Sends a cancel request to the server, then calls `then` whether or not the request
     /// succeeded.
     fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
         let served = Arc::clone(&self.served);
-        let (key, hold) = match &self.link {
-            UpstreamLink::Own { cancel_key, .. } => (Some(cancel_key), None),
-            UpstreamLink::Shared(PooledLink { leased: Some(leased), .. }) => {
-                (Some(&leased.pooled.cancel_key), leased.pooled.hold())
-            }
-            UpstreamLink::Shared(_) => (None, None),
-        };
-        let Some(key) = key.cloned() else { return then() };
+        let Some((key, hold)) = self.backend() else { return then() };
         self.shared.background.spawn(async move {
             // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
