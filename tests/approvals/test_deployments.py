@@ -160,6 +160,9 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
             "ALTER TABLE roster ADD r int, ADD s int; UPDATE roster SET (r, s) = (y, id) FROM (SELECT id, salary * 7 FROM roster) q (k, y) WHERE k = id",
             "CREATE TABLE draft (plain int, b int); INSERT INTO draft SELECT * FROM (SELECT id, salary * 5 FROM roster) s", "ALTER TABLE draft RENAME TO built",
             "CREATE TABLE star AS WITH x AS (SELECT id, salary * 3 AS v FROM roster) SELECT * FROM x", "CREATE TABLE twin AS TABLE star",
+            "ALTER TABLE roster ADD d int; CREATE TABLE looped (plain int, o int)",
+            "DO $$ DECLARE x record; BEGIN IF true THEN UPDATE roster SET d = salary * 11; END IF;"
+            "FOR x IN SELECT * FROM roster LOOP INSERT INTO looped VALUES (x.id, x.salary * 13); END LOOP; END $$",
             "CREATE TEMP TABLE step AS SELECT -salary AS s FROM roster", "CREATE TABLE chained AS SELECT s - 1 AS c FROM step",
         ):
             connection.execute(statement)
@@ -171,7 +174,7 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
     dev.bring_back("edge")
     until("the report", lambda: not stored.exists(), 120)
     shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
-    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c",
+    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c", "roster.d", "looped.o",
                                                                                    "roster.r", "built.b", "star.v", "twin.v"}, shown
     assert "table equal: added" in shown and "Role check" in shown, shown
     wait_for_edge(dev)

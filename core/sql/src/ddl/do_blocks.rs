@@ -57,7 +57,7 @@ fn is_followed(statement: &NodeEnum) -> bool {
 }
 
 /// Returns the body of a DO block, after the offset of its constant, if its language is PL/pgSQL.
-fn body(block: &pb::DoStmt) -> Option<(usize, &str)> {
+pub(crate) fn body(block: &pb::DoStmt) -> Option<(usize, &str)> {
     let mut body = None;
     for argument in &block.args {
         let Some(NodeEnum::DefElem(argument)) = &argument.node else { return None };

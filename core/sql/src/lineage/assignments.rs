@@ -65,7 +65,13 @@ impl NameCollector {
         {
             return self.fill_from(from, columns);
         }
-        for (position, value) in query.target_list.iter_mut().enumerate() {
+        // A loop inserts one row at a time. Longer lists are constants.
+        let rows = query.values_lists.iter_mut().filter_map(|it| {
+            if let Some(NodeEnum::List(row)) = &mut it.node { Some(&mut row.items) } else { None }
+        });
+        for (position, value) in
+            rows.take(1).chain([&mut query.target_list]).flat_map(|it| it.iter_mut().enumerate())
+        {
             let sources = self.sources(value);
             let column = match columns.get(position).and_then(|it| it.node.as_ref()) {
                 // The later positions are unknown.
@@ -183,9 +189,51 @@ fn query(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
     }
 }
 
+/// Returns the assignments of the SQL statements in a PL/pgSQL block. A loop's record can come from any table in the block.
+fn of_block(block: &pb::DoStmt) -> Option<Vec<ColumnAssignment>> {
+    use pb::Token as T;
+    let (_, body) = crate::ddl::do_blocks::body(block)?;
+    let mut tokens = pg_query::scan(body).ok()?.tokens;
+    tokens.retain(|it| !matches!(it.token(), T::SqlComment | T::CComment));
+    let text = |tokens: &[pb::ScanToken]| {
+        body.get(
+            usize::try_from(tokens.first()?.start).ok()?
+                ..usize::try_from(tokens.last()?.end).ok()?,
+        )
+    };
+    let is_keyword = |it: &pb::ScanToken| {
+        matches!(it.token(), T::Ascii59 | T::BeginP)
+            || text(&[*it]).is_some_and(|it| it.eq_ignore_ascii_case("loop"))
+    };
+    let (mut read, mut found) = (BTreeSet::new(), Vec::new());
+    for part in tokens.split(is_keyword) {
+        // RETURNING … INTO is not SQL.
+        let part = part.split(|it| it.token() == T::Returning).next()?;
+        let from = |starts: &[T]| {
+            text(part.get(part.iter().position(|it| starts.contains(&it.token()))?..)?)
+        };
+        found.extend(
+            from(&[T::Update, T::Insert, T::Create, T::Alter, T::With])
+                .map(column_assignments)
+                .unwrap_or_default(),
+        );
+        if let Some(query) = from(&[T::Select]) {
+            let names = parse::with_stack(query, 0, || {
+                let mut names = NameCollector::default();
+                parse::parse(query)?.stmts.iter_mut().for_each(|it| it.stmt.children(&mut names));
+                Ok(Some(names.tables))
+            });
+            read.extend(names.unwrap_or_default());
+        }
+    }
+    found.iter_mut().for_each(|it| it.source_tables.extend(read.clone()));
+    Some(found)
+}
+
 fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
     let mut names = NameCollector::default();
     let target = match statement {
+        NodeEnum::DoStmt(it) => return of_block(&it).unwrap_or_default(),
         NodeEnum::UpdateStmt(mut it) => {
             names.sources(&mut it.with_clause);
             names.sources(&mut it.from_clause);
