@@ -185,28 +185,60 @@ pub(crate) fn awaited_request(status: &tonic::Status) -> Option<&str> {
     status.metadata().get(APPROVAL_KEY)?.to_str().ok()
 }
 
-/// Makes a call that may need a second administrator. On a terminal, or if `wait` is set, waits for the
-/// approval and repeats the call. Otherwise fails with the request's id.
-pub(crate) async fn once_approved<T>(
+/// Makes a change that may need a second administrator. On a terminal, or if `wait` is set, waits until the approval has
+/// made the change. Otherwise fails with the request's id.
+pub(crate) async fn once_approved(
     admin: &mut AdminClient,
     wait: bool,
-    call: impl AsyncFn(&mut AdminClient) -> std::result::Result<tonic::Response<T>, tonic::Status>,
-) -> Result<T> {
-    let status = match call(admin).await {
+    call: impl AsyncFn(&mut AdminClient) -> CallResult<v1::SubmitReply>,
+) -> Result<v1::SubmitReply> {
+    let approval = match call(admin).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => status,
+        Err(status) => approved(admin, wait, status).await?,
     };
+    match approval.config().filter(|it| it.applies_on_approval) {
+        Some(made) => Ok(v1::SubmitReply {
+            first_event: made.applied_event,
+            last_event: made.applied_event,
+            epoch: made.applied_epoch,
+            next_steps: Vec::new(),
+        }),
+        None => Ok(call(admin).await?.into_inner()),
+    }
+}
+
+/// Like [`once_approved`], for a call that returns a secret. It is repeated after the approval.
+pub(crate) async fn secret_once_approved<T>(
+    admin: &mut AdminClient,
+    call: impl AsyncFn(&mut AdminClient) -> CallResult<T>,
+) -> Result<T> {
+    match call(admin).await {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) => approved(admin, false, status).await?,
+    };
+    Ok(call(admin).await?.into_inner())
+}
+
+/// The result of a call to the control plane.
+pub(crate) type CallResult<T> = std::result::Result<tonic::Response<T>, tonic::Status>;
+
+/// Waits for the approval of the request that `status` names, as [`once_approved`] does.
+pub(crate) async fn approved(
+    admin: &mut AdminClient,
+    wait: bool,
+    status: tonic::Status,
+) -> Result<v1::Approval> {
     let Some(id) = awaited_request(&status).filter(|_| wait || std::io::stderr().is_terminal())
     else {
         return Err(status.into());
     };
     note(&format!("This change needs a second administrator: writ approvals approve {id}"));
     let approval = wait_for(admin, id).await?;
-    if approval.status() != v1::ApprovalStatus::Granted {
-        return Err(Failure::no(format!(
+    match approval.status() {
+        v1::ApprovalStatus::Granted | v1::ApprovalStatus::Used => Ok(approval),
+        _ => Err(Failure::no(format!(
             "nothing has changed, because {id} has ended: {}",
             approval.ended_reason
-        )));
+        ))),
     }
-    Ok(call(admin).await?.into_inner())
 }

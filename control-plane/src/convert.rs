@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::fleet::FleetCommand;
 use writ_control_core::identity::IdentityCommand;
@@ -11,10 +12,7 @@ use writ_control_core::identity::IdentityCommand;
 use tonic::Status;
 use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
-use writ_control_core::{
-    ChainError, Command, ControlState, EventEnvelope, NodeKind, PendingLoginChange, RefusalKind,
-    policy,
-};
+use writ_control_core::{ChainError, Command, EventEnvelope, NodeKind, RefusalKind, policy};
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
 use writ_model::password::PasswordKeys;
@@ -113,6 +111,7 @@ pub(crate) fn command(
         | Wire::OverrideClassification(_)
         | Wire::ResetClassification(_)
         | Wire::ApplyPolicies(_)
+        | Wire::SetRuleOptions(_)
         | Wire::RevokeApproval(_)
         | Wire::RemoveDatabase(_)) => declarative(wire)?,
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
@@ -123,12 +122,6 @@ pub(crate) fn command(
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
             Command::Fleet(FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
-        }
-        Wire::ConfirmInvitation(v1::ConfirmInvitation { invitation }) => {
-            Command::Identity(IdentityCommand::ConfirmInvitation { invitation })
-        }
-        Wire::ConfirmLogins(v1::ConfirmLogins { change }) => {
-            Command::Databases(DatabaseCommand::ConfirmLogins { change })
         }
         Wire::RevokeToken(v1::RevokeToken { id }) => {
             Command::Identity(IdentityCommand::RevokeToken { id })
@@ -177,6 +170,10 @@ pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status>
         }
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
+        Wire::SetRuleOptions(v1::RuleOptions { open_groups, step_up }) => {
+            let open_groups = open_groups.map(|it| ids("open_groups", &it.names)).transpose()?;
+            ClusterCommand::SetRuleOptions { open_groups, step_up }.into()
+        }
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
             Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
@@ -309,21 +306,6 @@ pub(crate) fn texts<'a, T: ToString + 'a>(values: impl IntoIterator<Item = &'a T
     values.into_iter().map(ToString::to_string).collect()
 }
 
-/// Converts a change of login methods that awaits confirmation by another administrator.
-pub(crate) fn wire_logins(
-    environment: &EnvironmentName,
-    waiting: &PendingLoginChange,
-) -> v1::WaitingLogins {
-    let PendingLoginChange { event: _, by, logins, expires_at } = waiting;
-    v1::WaitingLogins {
-        change: waiting.name(environment),
-        environment: environment.to_string(),
-        by: by.to_string(),
-        logins: Some(logins.into()),
-        expires_at_micros: expires_at.0,
-    }
-}
-
 pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
     v1::Event {
         seq: envelope.seq.0,
@@ -335,17 +317,4 @@ pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
         previous_hash: envelope.previous_hash().0.to_vec(),
         hash: envelope.hash().0.to_vec(),
     }
-}
-
-/// Returns a reminder to rotate each service password that the disabled principal `id` set and may
-/// still know.
-pub(crate) fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
-    let known = state.passwords_set_by(id).into_iter();
-    let left = known.map(|(service, number)| {
-        format!(
-            "{id} set password {number} of {service}, and may know it: replace it with `writ identities password set {service}`, then \
-             `writ identities password remove {service} {number}`"
-        )
-    });
-    left.collect()
 }

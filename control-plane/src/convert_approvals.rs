@@ -260,11 +260,22 @@ pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
     listed
 }
 
-fn wire_config(ConfigChange { actions, policies, diff, plan }: &ConfigChange) -> v1::ConfigChange {
+fn wire_config(approval: &Approval, change: &ConfigChange) -> v1::ConfigChange {
+    let ConfigChange { actions, policies, diff, plan, proposal: _ } = change;
+    let (event, epoch) = approval.applied.unwrap_or_default();
     let policies = policies
         .as_ref()
         .map(|files| v1::PolicySet { files: files.iter().map(Into::into).collect() });
-    v1::ConfigChange { actions: actions.clone(), policies, diff: diff.clone(), plan: plan.clone() }
+    v1::ConfigChange {
+        actions: actions.clone(),
+        policies,
+        diff: diff.clone(),
+        plan: plan.clone(),
+        values: Vec::new(),
+        applies_on_approval: change.applies_on_approval(),
+        applied_event: event.0,
+        applied_epoch: epoch.0,
+    }
 }
 
 /// Converts an approval, including each of its sessions.
@@ -278,7 +289,7 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
         requested_at_micros: seat.asked_at.0,
     });
     let wire = wire_approval(approval);
-    let config = approval.request.config.as_deref().map(wire_config);
+    let config = approval.request.config.as_deref().map(|it| wire_config(approval, it));
     let request = wire.request.map(|it| v1::ApprovalRequest {
         config,
         deployment_json: json(approval.request.deployment.as_ref()),

@@ -43,7 +43,7 @@ def send(dev, line, body=None, who="ADMIN", **headers):
 def call(dev, line, body=None, status=200, **options):
     with send(dev, line, body, **options) as response:
         reply = json.load(response)
-        assert (response.status, response.headers["Content-Type"]) == (status, f"application/{'' if status == 200 else 'problem+'}json"), reply
+        assert (response.status, response.headers["Content-Type"]) == (status, f"application/{'' if status < 300 else 'problem+'}json"), reply
         return reply
 
 
@@ -145,10 +145,17 @@ def test_the_api_does_not_bypass_the_second_administrator(new_dev):
     dev = new_dev().start()
     dev.add_second_administrator()
     change = "PUT /principals/user:dana/groups", {"groups": ["dba"]}
-    request = call(dev, *change, 409, Idempotency_Key="k")["approval"]
-    call(dev, f"POST /approvals/{request}/votes", {"approve": True}, 403)
-    call(dev, f"POST /approvals/{request}/votes", {"approve": True}, who="DBA2")
-    assert call(dev, *change, Idempotency_Key="k")["first_event"] > 0
+    groups = lambda: call(dev, "GET /whoami", who="DEVELOPER")["principal"]["groups"]
+    waiting = call(dev, *change, 202, Idempotency_Key="k")
+    check_schema("PendingChange", waiting)
+    assert call(dev, *change, 202, Idempotency_Key="k") == waiting
+    vote = f"POST /approvals/{waiting['approval']}/votes", {"approve": True}
+    call(dev, *vote, 403)
+    assert groups() == ["developers"]
+    call(dev, *vote, who="DBA2")
+    assert groups() == ["dba"]
+    check_schema("Approval", call(dev, f"GET /approvals/{waiting['approval']}"))
+    call(dev, *change, Idempotency_Key="k")
 
 
 @pytest.mark.parametrize("options", ["--phases fuzzing --max-examples 8", pytest.param("--phases coverage,fuzzing --max-examples 100", marks=pytest.mark.long)],

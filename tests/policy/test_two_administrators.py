@@ -1,7 +1,6 @@
-"""With two administrators, a change that loosens a control waits in the inbox (C7)."""
+"""With two administrators, a configuration change waits in the inbox (C7)."""
 
 import json
-import re
 
 import pytest
 
@@ -22,10 +21,6 @@ def dev(new_dev):
     return dev
 
 
-def requested(dev, *args):
-    return re.search(r"apr-\w+", refusal(dev, *args, token="ADMIN"))[0]
-
-
 def sees_ssn(dev):
     wait_for_edge(dev)
     return bool(SSN.search(dev.psql("DEVELOPER", "SELECT ssn FROM customers WHERE id = 1")))
@@ -35,7 +30,7 @@ def test_a_policy_waits_with_its_diff_and_plan(dev, chromium, tmp_path):
     assert not sees_ssn(dev)
     until("the statement in the lake", lambda: dev.lake("SELECT 1 FROM statements WHERE statement_text LIKE 'SELECT ssn%'"), 60, 0.5)
     (tmp_path / "own.cedar").write_text(UNMASK, encoding="utf-8")
-    request = requested(dev, "policy", "apply", tmp_path)
+    request = dev.requested("policy", "apply", tmp_path)
     change = show(dev, request, "DBA2")["change"]
     assert '+@id("dana-sees-all")' in change["diff"] and "newly unmasked" in change["plan"]
     assert "newly unmasked" in refusal(dev, "policy", "plan", "--request", request, token="DBA2")
@@ -58,15 +53,14 @@ def test_a_policy_waits_with_its_diff_and_plan(dev, chromium, tmp_path):
     assert writ_json(dev, "policy", "history", token="ADMIN")[-1]["approved_by"] == ["user:dboris"]
 
 
-def test_unmasking_waits_and_masking_does_not(dev):
+def test_unmasking_waits_and_masking_again_does_not(dev):
     dev.approved("databases", "classify", "shop", "public.customers.ssn", "--harmless")
     assert sees_ssn(dev)
     dev.writ("databases", "classify", "shop", "public.customers.ssn", "--set", "pii.national_id", token="ADMIN")
     assert not sees_ssn(dev)
-    dev.writ("databases", "classify", "shop", "public.orders.status", "--set", "secret.key", token="ADMIN")
 
 
-def test_credentials_and_privileged_groups_wait(dev):
+def test_credentials_and_guarded_groups_wait(dev):
     dev.writ("identities", "add", "service:ci", token="ADMIN")
     assert json.loads(dev.approved("identities", "password", "set", "service:ci", "--json").stdout)["password"]
     dev.approved("join-token", "edge", "--environment", "prod")
@@ -75,13 +69,13 @@ def test_credentials_and_privileged_groups_wait(dev):
     unmask = ["databases", "classify", "shop", "public.customers.email", "--harmless"]
     assert "two administrators must approve" in dev.writ(*unmask, env=service, check=False).stderr
 
-    denied = requested(dev, "identities", "groups", "user:dana", "pii-readers")
+    denied = dev.requested("identities", "groups", "user:dana", "pii-readers")
     dev.writ("approvals", "deny", denied, "--reason", "use temporary access", token="DBA2")
-    assert requested(dev, "identities", "groups", "user:dana", "pii-readers") != denied
+    assert dev.requested("identities", "groups", "user:dana", "pii-readers") != denied
 
 
 def test_a_file_is_applied_as_a_whole(dev, tmp_path):
-    (tmp_path / "writ.yaml").write_text("groups:\n  testers: [newcomer]\n  on-call: [keeper]\n", encoding="utf-8")
+    (tmp_path / "writ.yaml").write_text("groups:\n  analysts: [anna, newcomer]\n  on-call: [keeper]\n", encoding="utf-8")
     planned = writ_json(dev, "apply", "-f", tmp_path / "writ.yaml", "--dry-run", token="ADMIN")["changes"]
     refusal(dev, "apply", "-f", tmp_path / "writ.yaml", token="ADMIN")
     assert "newcomer" not in dev.writ("identities", "list", token="ADMIN").stdout
@@ -99,22 +93,15 @@ def test_observe_mode_waits(dev):
     assert show(dev, request["id"])["access_ends_at"]
 
 
-def test_a_login_method_and_an_approvers_invitation_need_a_confirmation(dev):
-    prod = lambda: writ_json(dev, "environments", "list", token="ADMIN")[0]
-    dev.writ("environments", "add", "prod", "--oauth-issuer", "https://id.example.org/realm", "--oauth-scope", "openid", token="ADMIN")
-    assert prod()["waiting"]["by"] == "user:ada"
-    assert "other than user:ada" in refusal(dev, "environments", "confirm", prod()["waiting"]["change"], token="ADMIN")
-    dev.writ("environments", "confirm", prod()["waiting"]["change"], token="DBA2")
-    assert not prod()["waiting"]
-
-    dev.approved("identities", "add", "user:otto", "--group", "dba")
-    invited = writ_json(dev, "identities", "invite", "user:otto", token="ADMIN")
-    home = {"XDG_CONFIG_HOME": str(dev.work / "otto"), "WRIT_TOKEN": ""}
-    log_in = lambda: dev.writ("login", "--invitation", invited["invitation"], env=home, check=False)
-    assert f"writ identities confirm {invited['name']}" in log_in().stderr
-    refusal(dev, "identities", "confirm", invited["name"], token="ADMIN")
-    dev.writ("identities", "confirm", invited["name"], token="DBA2")
-    assert "You are user:otto" in log_in().stdout
+def test_adding_a_login_method_waits_and_removing_it_does_not(dev):
+    issuer, url = lambda: writ_json(dev, "environments", "list", token="ADMIN")[0]["oauth_issuer"], "https://id.example.org/realm"
+    request = dev.requested("environments", "add", "prod", "--oauth-issuer", url, "--oauth-scope", "openid")
+    assert "their own change" in refusal(dev, "approvals", "approve", request, token="ADMIN")
+    assert url in str(show(dev, request, "DBA2")["change"]["values"]) and not issuer()
+    approve(dev, request, "DBA2")
+    assert issuer() == url
+    dev.writ("environments", "add", "prod", token="ADMIN")
+    assert not issuer()
 
 
 def test_the_rule_outlasts_the_second_administrator_until_a_recovery(new_dev, chromium):
@@ -131,7 +118,7 @@ def test_the_rule_outlasts_the_second_administrator_until_a_recovery(new_dev, ch
 
     dev.writ("identities", "disable", "user:dboris", token="ADMIN")
     change = "identities", "groups", "user:dana", "dba"
-    assert requested(dev, *change) and requested(dev, "cluster", "two-administrators", "off")
+    assert dev.requested(*change) and dev.requested("cluster", "two-administrators", "off")
     config = dev.work / "control-plane.toml"
     config.write_text(f'data_dir = "{dev.dir}/control-plane"\nlisten = "127.0.0.1:{dev.port_base}"\nhost_names = ["localhost"]\n')
     dev.writ("cluster", "recover", "--single-administrator", "--config", config)

@@ -51,18 +51,18 @@ channels: {{chat: {{slack: {{url_env: WRIT_SECRET_CHAT}}, allow_private: true}}}
     request = re.search(r"must approve request (apr-\w+)", apply(manifest))[1]
     assert all(it in dev.writ("approvals", "show", request, token="DBA2").stdout for it in ("no-batch", "unmask public.customers.email"))
     approve(dev, request, "DBA2")
-    applied = apply(manifest)
+    assert "no-batch" in dev.writ("policy", "show", token="ADMIN").stdout
+    applied = apply(manifest)  # A template has its own request.
     assert "Applied" in applied, applied
     assert apply(manifest).startswith("No changes")
     approve(dev, re.search(r"approvals show (apr-\w+)", applied)[1])
     assert re.match(r"\? channel chat\n.*0 to add, 0 to change", apply(manifest, "--dry-run", secret=""), re.S)
     wait_for_edge(dev)
     assert dev.psql("DEVELOPER", TITLE) != dev.direct(TITLE)
-    assert "no-batch" in dev.writ("policy", "show", token="ADMIN").stdout
     (rules / "retitle.yaml").write_text(TEMPLATE.replace("200", "300"))
     assert "max_rows: 200 → 300" in apply(manifest, "--dry-run")
 
-    dev.writ("databases", "classify", "shop", "public.products.stock", "--set", "pii.salary", "--reason", "by hand", token="DBA1")
+    dev.approved("databases", "classify", "shop", "public.products.stock", "--set", "pii.salary", "--reason", "by hand", token="DBA1")
     (rules / "retitle.yaml").unlink()
     smaller = manifest.replace(", mailer", "").replace(", public.customers.email: harmless", "")
     assert "would remove template retitle in shop, tag of public.customers.email in prod/shop, service:mailer;" in apply(smaller)

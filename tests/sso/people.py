@@ -74,19 +74,25 @@ class Employee(Machine):
         return process, json.loads(settings[0])
 
 
+def logged_in(dev, *provider_groups):
+    """Returns a new employee who has logged in."""
+    user = Employee(dev, provider_groups)
+    user.log_in()
+    return user
+
+
 def events(dev, kind):
     """Returns the text of the event log's entries of one kind."""
     lines = dev.writ("cluster", "events", "--json", token="ADMIN").stdout.splitlines()
     return [line for line in lines if f'"{kind}"' in line]
 
 
-def second_administrator_confirms(dev, *args):
-    """Proposes a change as Ada, and confirms it as an administrator who logs in with single sign-on."""
-    other = Employee(dev, ["Platform"])
-    other.log_in()
-    change = str(json.loads(dev.writ("identity-providers", *args, "--json", token="ADMIN").stdout)["pending_change"])
-    assert dev.writ("identity-providers", "confirm", change, token="ADMIN", check=False).returncode == 1
-    other.writ("identity-providers", "confirm", change)
+def second_administrator_approves(dev, *args):
+    """Requests a change as Ada, and approves it as an administrator who logs in with single sign-on."""
+    other = logged_in(dev, "Platform")
+    request = dev.requested(*args)
+    assert "their own change" in dev.writ("approvals", "approve", request, token="ADMIN", check=False).stderr
+    other.writ("approvals", "approve", request)
 
 
 def connect(settings, **changes):

@@ -13,7 +13,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-from .people import Employee, connect, events, is_closed, second_administrator_confirms
+from .people import Employee, connect, events, is_closed, second_administrator_approves
 
 pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake]
 
@@ -97,7 +97,8 @@ def test_the_requests_of_entra_id(dev):
     patch(dev, f"/Groups/{group}", {"op": "Add", "path": "members", "value": members})
     found = search(dev, "/Groups", excludedAttributes="members", filter=f'id eq "{group}" and members eq "{changed["id"]}"')["Resources"]
     assert [("members" in it, it["displayName"]) for it in found] == [(False, "Support")]
-    second_administrator_confirms(dev, "map", "sample", OBJECT_ID, "support")
+    second_administrator_approves(dev, "cluster", "two-administrators", "--open-groups", "developers,support")
+    second_administrator_approves(dev, "identity-providers", "map", "sample", OBJECT_ID, "support")
     assert principal(dev, user.id)["groups"] == ["support"]
     # A group that is named after the mapped ID grants nothing.
     scim(dev, "POST", "/Groups", {"displayName": OBJECT_ID, "members": members}, 201)
@@ -116,7 +117,7 @@ def test_deactivation_ends_all_access_of_a_user_and_their_agents(dev):
     user = Employee(dev, ["Engineering", "Compliance"])
     user.log_in()
     path = provision(dev, user)
-    dev.writ("identities", "add", "agent:helper", "--on-behalf-of", user.id, token="ADMIN")
+    second_administrator_approves(dev, "identities", "add", "agent:helper", "--on-behalf-of", user.id)
     listener, settings = user.listen()
     sessions = [connect(settings) for _ in range(3)]
     edge, lake = (psycopg2.extensions.parse_dsn(dev.env[name]) for name in ("WRIT_URL_DEVELOPER", "WRIT_LAKE_URL"))
@@ -165,15 +166,17 @@ def test_pages_cover_all_users(dev):
 def test_bad_requests_are_refused_and_recorded(new_dev):
     # A new instance, because the log records only ten refusals per provider and hour.
     dev = new_dev().start("--oidc")
-    dev.add_second_administrator()  # A new SCIM token is then only a proposal.
+    dev.add_second_administrator()
     huge = {"displayName": "Everyone", "members": [{"value": f"scim-{number:026}"} for number in range(50_000)]}
     assert "at most 10000 members" in scim(dev, "POST", "/Groups", huge, 400)["detail"]
     scim(dev, "GET", "/Users", expect=401, token=dev.env["WRIT_TOKEN_ADMIN"])
-    proposed = json.loads(dev.writ("identity-providers", "scim-token", "sample", "--json", token="ADMIN").stdout)["token"]
-    scim(dev, "GET", "/Users", expect=401, token=proposed)
+    dev.requested("identity-providers", "scim-token", "sample")
     scim(dev, "GET", "/Users", expect=200)
-    dev.writ("identity-providers", "scim-token", "sample", "--revoke", token="ADMIN")
+    token = json.loads(dev.approved("identity-providers", "scim-token", "sample", "--json").stdout)["token"]
     scim(dev, "GET", "/Users", expect=401)
+    scim(dev, "GET", "/Users", expect=200, token=token)
+    dev.writ("identity-providers", "scim-token", "sample", "--revoke", token="ADMIN")
+    scim(dev, "GET", "/Users", expect=401, token=token)
     refusals = events(dev, "command_refused")
     assert (sum("10000 members" in it for it in refusals), sum("SCIM token" in it for it in refusals)) == (1, 3)
     dev.stop()

@@ -1,15 +1,12 @@
 """Login, refresh and workload identity, against the real provider of `writ dev --oidc`."""
 
-import base64
 import concurrent.futures
-import http.server
 import json
 import os
 import re
 import shutil
 import signal
 import subprocess
-import threading
 import time
 import urllib.parse
 import urllib.request
@@ -20,7 +17,8 @@ import pytest
 from testkit import browser
 from testkit.dev import SSN, until
 
-from .people import Employee, Machine, connect, events, is_closed, one, second_administrator_confirms
+from .issuer import TokenIssuer, signed
+from .people import Employee, Machine, connect, events, is_closed, logged_in, one, second_administrator_approves
 
 pytestmark = [pytest.mark.control, pytest.mark.edge]
 TOKEN_SECONDS = 12
@@ -187,9 +185,9 @@ def test_groups_follow_the_provider(dev):
     user.log_in()
     groups = lambda: json.loads(user.writ("whoami", "--json").stdout)["groups"]
     assert groups() == []
-    second_administrator_confirms(dev, "map", "sample", "Support", "support")
+    second_administrator_approves(dev, "identity-providers", "map", "sample", "Support", "support")
     until("the mapping to apply", lambda: groups() == ["support"], 60, 0.5)
-    dev.writ("identity-providers", "unmap", "sample", "Support", "support", token="ADMIN")
+    second_administrator_approves(dev, "identity-providers", "unmap", "sample", "Support", "support")
     assert groups() == []
     user.set_account({"email": user.email})
     assert "no `groups` claim" in user.log_in(check=False).stdout
@@ -215,55 +213,25 @@ def test_the_first_administrator_comes_from_the_configuration(dev):
     server.terminate()
 
 
-class Platform(http.server.BaseHTTPRequestHandler):
-    """Stands in for a CI platform, which cannot run here. It serves the discovery document and the key."""
-
-    documents = {}
-
-    def do_GET(self):
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(json.dumps(self.documents[self.path]).encode())
-
-    def log_message(self, *_):
-        pass
-
-
-def encoded(data):
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
-def signed(key, claims):
-    text = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
-    signature = subprocess.run(["openssl", "dgst", "-sha256", "-sign", key], input=text.encode(), capture_output=True, check=True)
-    return f"{text}.{encoded(signature.stdout)}"
-
-
 def assert_waits_outlast_their_tokens(dev, machine):
     (file := dev.work / "change.sql").write_text("ALTER TABLE products DROP stock")
-    commands = {"ADMIN": ["migrate", "shop", "--reason", "a test", "--", "psql", "-c", "ALTER TABLE orders ADD height int"],
-                "DBA1": ["approvals", "request", "--file", file, "--database", "shop", "--wait"]}
+    commands = {"Platform": ["migrate", "shop", "--reason", "a test", "--", "psql", "-c", "ALTER TABLE orders ADD height int"],
+                "Database Team": ["approvals", "request", "--file", file, "--database", "shop", "--wait"]}
     waits = {approver: machine.start(*command, until_output=r"apr-\w+") for approver, command in commands.items()}
     token = machine.writ("token", "issue").stdout.strip()
     until("the first tokens to expire", lambda: "expired" in dev.run(
         ["psql", re.sub("//[^@]*@", f"//ci:{token}@", dev.url("DEVELOPER")), "-c", ""], check=False).stderr, 60, 1)
     for approver, (process, log, _) in waits.items():
-        dev.writ("approvals", "approve", re.search(r"apr-\w+", log.read_text())[0], token=approver)
+        logged_in(dev, approver).writ("approvals", "approve", re.search(r"apr-\w+", log.read_text())[0])
         assert process.wait(120) == 0, log.read_text()
 
 
 def test_a_workload_logs_in_with_its_platforms_token(dev):
-    key, other_key = dev.work / "platform.key", dev.work / "other.key"
-    for path in key, other_key:
-        dev.run(["openssl", "genrsa", "-out", path, "2048"])
-    modulus = bytes.fromhex(dev.run(["openssl", "rsa", "-in", key, "-noout", "-modulus"]).stdout.split("=")[1])
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Platform)
-    issuer = f"http://127.0.0.1:{server.server_port}"
-    Platform.documents = {"/.well-known/openid-configuration": {"issuer": issuer, "jwks_uri": f"{issuer}/keys"},
-                          "/keys": {"keys": [{"kty": "RSA", "kid": "1", "n": encoded(modulus), "e": "AQAB"}]}}
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    server, other_key = TokenIssuer(dev), dev.work / "other.key"
+    issuer, key = server.url, server.key
+    dev.run(["openssl", "genrsa", "-out", other_key, "2048"])
     dev.writ("identities", "add", "service:ci", token="ADMIN")
-    second_administrator_confirms(dev, "add-workload", "deploy", "--issuer", issuer, "--audience", "writ",
+    second_administrator_approves(dev, "identity-providers", "add-workload", "deploy", "--issuer", issuer, "--audience", "writ",
                                   "--claim", "sub=repo:acme/*", "--service", "service:ci")
     claims = {"iss": issuer, "aud": "writ", "sub": "repo:acme/shop", "exp": int(time.time()) + 600}
     token_file = dev.work / "workload.jwt"
@@ -280,7 +248,7 @@ def test_a_workload_logs_in_with_its_platforms_token(dev):
     ]:
         assert reason in Machine(dev, WRIT_WORKLOAD_TOKEN=token).writ("whoami", check=False).stderr
         assert any(reason in event for event in events(dev, "command_refused"))
-    Platform.documents["/job?v=2&audience=writ"] = {"value": signed(key, claims)}
+    server.documents["/job?v=2&audience=writ"] = {"value": signed(key, claims)}
     github = Machine(dev, ACTIONS_ID_TOKEN_REQUEST_URL=f"{issuer}/job?v=2", ACTIONS_ID_TOKEN_REQUEST_TOKEN="of the job",
                      WRIT_WORKLOAD_TOKEN=signed(key, {**claims, "exp": int(time.time()) - 1}))
     assert_waits_outlast_their_tokens(dev, github)
@@ -306,6 +274,7 @@ def test_logout_ends_the_sessions_and_revokes_copies_of_the_login(dev):
 def test_the_second_administrator_sees_the_whole_proposal(dev):
     claim = "sub=repo:acme/" + "a-long-name-" * 8 + ":*"
     dev.writ("identities", "add", "service:long", token="ADMIN")
-    dev.writ("identity-providers", "add-workload", "long", "--issuer", dev.env["WRIT_OIDC_ISSUER"], "--audience", "writ", "--claim", claim,
-             "--service", "service:long", token="ADMIN")
-    assert claim.removeprefix("sub=") in dev.writ("identity-providers", "list", token="ADMIN").stdout
+    other = logged_in(dev, "Platform")
+    request = dev.requested("identity-providers", "add-workload", "long", "--issuer", dev.env["WRIT_OIDC_ISSUER"], "--audience", "writ",
+                            "--claim", claim, "--service", "service:long")
+    assert claim.removeprefix("sub=") in other.writ("approvals", "show", request).stdout

@@ -72,6 +72,12 @@ def is_alive(pid):
         return False
 
 
+def awaited_request(done):
+    """Returns the ID of the request of a completed command, which must have needed a second administrator."""
+    assert done.returncode == 1 and "nothing has changed yet" in done.stderr, done
+    return re.search(r"apr-\w+", done.stderr)[0]
+
+
 class WritDev:
     """A `writ dev` instance with its own temporary directory and ports.
 
@@ -147,7 +153,7 @@ class WritDev:
         self.apply_policy("")
 
     def add_second_administrator(self):
-        """Makes DBA2 an administrator. From then on, loosening a control needs two."""
+        """Makes DBA2 an administrator. From then on, a configuration change needs two."""
         self.writ("identities", "groups", "user:dboris", "dba", "admins", token="ADMIN")
 
     def use_main_login_only(self, *options):
@@ -158,12 +164,18 @@ class WritDev:
                   "--password-file", self.dir / "secrets/shop_app.password", *options, token="ADMIN")
         return self
 
-    def approved(self, *args):
-        """Runs a command as ADMIN that must need a second administrator, with DBA2's approval."""
-        refused = self.writ(*args, token="ADMIN", check=False)
-        assert refused.returncode == 1 and "nothing has changed yet" in refused.stderr, refused
-        self.writ("approvals", "approve", re.search(r"apr-\w+", refused.stderr)[0], token="DBA2")
-        return self.writ(*args, token="ADMIN")
+    def requested(self, *args, token="ADMIN", env=None):
+        """Runs a command that must need a second administrator. Returns the ID of its request."""
+        return awaited_request(self.writ(*args, token=token, env=env, check=False))
+
+    def approved(self, *args, token="ADMIN", env=None):
+        """Runs a command that must need a second administrator, and approves it as DBA2.
+
+        A command that issues a secret is then repeated, and its completed process is returned.
+        """
+        waiting = self.writ(*args, token=token, env=env, check=False)
+        self.writ("approvals", "approve", awaited_request(waiting), token="DBA2")
+        return self.writ(*args, token=token, env=env) if "to get the secret" in waiting.stderr else None
 
     def spare_port(self, number):
         """Returns one of ten reserved ports (0 to 9) that `writ dev` does not use."""

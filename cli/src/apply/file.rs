@@ -32,9 +32,17 @@ pub(super) struct Manifest {
     pub(super) templates: Option<PathBuf>,
     /// The directory with the policy files.
     pub(super) policies: Option<PathBuf>,
+    pub(super) two_administrators: Option<RuleSpec>,
     /// True if a placeholder may stand for a secret that is not set.
     #[serde(skip)]
     pub(super) is_dry_run: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RuleSpec {
+    pub(super) open_groups: Option<std::collections::BTreeSet<String>>,
+    pub(super) step_up: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -188,6 +196,7 @@ impl Manifest {
                 agents: None,
                 templates: None,
                 policies: None,
+                two_administrators: None,
                 ..
             } => Err(
                 "the file declares nothing; add a section such as environments, groups or policies"

@@ -82,6 +82,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     if !args.yes && !is_confirmed() {
         return Err(Failure::no("nothing was applied"));
     }
+    note_remaining_steps(&planned, args);
     let more = execute((settings, &mut admin), planned, args, &mut value).await?;
     let epoch = &value["epoch"];
     let text = format!(
@@ -89,6 +90,23 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     );
     sentence(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
+}
+
+/// Names the steps that are left if the command will end before its change is approved.
+fn note_remaining_steps(ApplyPlan { steps, templates }: &ApplyPlan, args: &ApplyArgs) {
+    let ends_early = steps.iter().any(|(_, it)| it.needs_approval)
+        && !args.approval.wait
+        && !std::io::stderr().is_terminal();
+    if ends_early && !templates.is_empty() {
+        note(
+            "note: to propose the templates, apply the file again after the approval, or pass --wait.",
+        );
+    }
+    if ends_early && args.invite {
+        note(
+            "note: to invite the new users, run `writ identities invite` after the approval, or pass --wait.",
+        );
+    }
 }
 
 /// Makes the changes, and adds the results to `value`. Returns the user's next steps as text.
@@ -109,14 +127,14 @@ async fn execute(
     }
     let changes = request(steps.iter().map(|(step, _)| step), false);
     let applied = client::once_approved(admin, args.approval.wait, async |admin| {
-        admin.apply(changes.clone()).await
+        Ok(admin
+            .apply(changes.clone())
+            .await?
+            .map(|it| v1::SubmitReply { epoch: it.epoch, ..Default::default() }))
     })
     .await?;
     (value["applied"], value["epoch"]) = (json!(true), json!(applied.epoch));
     let mut text = String::new();
-    if steps.iter().any(|(_, result)| result.needs_confirmation) {
-        text += "\nAnother administrator must confirm the marked changes; see `writ identity-providers list`.";
-    }
     for Step { label, change: (database, proposal), .. } in templates {
         let id = templates::request(settings, admin, (&database, None), &proposal).await.map_err(
             |failure| {
@@ -129,34 +147,28 @@ async fn execute(
         value["requests"][label] = json!(id);
     }
     for user in steps.iter().filter(|_| args.invite).filter_map(|(step, _)| new_user(step)) {
-        let (invitation, condition) = invite(settings, admin, user).await?;
-        text += &format!("\n\n# {user} logs in with this{condition}:\nwrit join {invitation}");
-        value["invitations"][user] = json!(invitation);
+        match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await {
+            Ok(reply) => {
+                let invitation = IssuedToken::invitation(settings, reply.into_inner()).text;
+                text += &format!("\n\n# {user} logs in with this:\nwrit join {invitation}");
+                value["invitations"][user] = json!(invitation);
+            }
+            Err(status) => {
+                let failed = || {
+                    Failure::no(format!(
+                        "the file is applied, but {user} was not invited: {}",
+                        status.message()
+                    ))
+                };
+                let id = client::awaited_request(&status).ok_or_else(failed)?;
+                text += &format!(
+                    "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
+                );
+                value["requests"][user] = json!(id);
+            }
+        }
     }
     Ok(text)
-}
-
-/// Returns an invitation for a new user, and a remark if it needs a confirmation.
-async fn invite(
-    settings: &ClientSettings,
-    admin: &mut AdminClient,
-    user: &str,
-) -> Result<(String, String)> {
-    let invited = admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await;
-    let failed = |status: tonic::Status| {
-        Failure::no(format!(
-            "the file is applied, but {user} was not invited: {}",
-            status.message()
-        ))
-    };
-    let reply = invited.map_err(failed)?.into_inner();
-    let condition = match reply.confirmed {
-        true => String::new(),
-        false => {
-            format!(" (after another administrator runs `writ identities confirm {}`)", reply.name)
-        }
-    };
-    Ok((IssuedToken::invitation(settings, reply).text, condition))
 }
 
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
@@ -182,6 +194,9 @@ async fn plan(
         note(&format!("note: {doubt}"));
     }
     let mut more = rules::column_tags(admin, manifest).await?;
+    if let Some(spec) = &manifest.two_administrators {
+        more.push(rules::rule_options(admin, spec).await?);
+    }
     if let Some(path) = &manifest.policies {
         let declared = rules::declared_names(manifest);
         let files =

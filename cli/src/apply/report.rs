@@ -16,8 +16,7 @@ pub(super) struct ShownChange {
 
 impl ShownChange {
     pub(super) fn of_step<C>(step: &Step<C>, result: v1::ChangeResult) -> Self {
-        let waits =
-            (result.needs_confirmation || result.needs_approval) && step.action != Action::Unknown;
+        let waits = result.needs_approval && step.action != Action::Unknown;
         let remark = if waits { " (needs a second administrator)" } else { "" };
         Self {
             action: step.action,
@@ -50,7 +49,7 @@ impl ShownChange {
 
     pub(super) fn json(&self) -> Value {
         let (action, result) = (format!("{:?}", self.action).to_lowercase(), &self.result);
-        json!({ "action": action, "object": self.label, "details": self.details, "needs_confirmation": result.needs_confirmation, "needs_approval": result.needs_approval })
+        json!({ "action": action, "object": self.label, "details": self.details, "needs_approval": result.needs_approval })
     }
 }
 

@@ -138,6 +138,31 @@ pub(super) async fn policy(admin: &mut AdminClient, proposed: &[PolicyFile]) -> 
     })
 }
 
+/// Returns the step that sets the options of the two-administrator rule. An absent option keeps its value.
+pub(super) async fn rule_options(
+    admin: &mut AdminClient,
+    spec: &super::file::RuleSpec,
+) -> Result<Step> {
+    let old =
+        admin.cluster_status(v1::Empty {}).await?.into_inner().rule_options.unwrap_or_default();
+    let names = spec.open_groups.iter().flatten().cloned().collect();
+    let new = v1::RuleOptions {
+        open_groups: spec
+            .open_groups
+            .as_ref()
+            .map(|_| v1::GroupList { names })
+            .or_else(|| old.open_groups.clone()),
+        step_up: spec.step_up.or(old.step_up),
+    };
+    let [before, after] = [&old, &new].map(crate::commands::cluster::options_json);
+    Ok(Step::set(
+        "two-administrator rule".to_owned(),
+        Some(&before),
+        &after,
+        command(Command::SetRuleOptions(new)),
+    ))
+}
+
 /// Returns the templates in `directory` that are neither active nor pending, and the steps that revoke the unlisted ones.
 pub(super) async fn templates(
     admin: &mut AdminClient,

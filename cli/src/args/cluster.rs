@@ -78,11 +78,19 @@ pub(crate) enum ClusterCommand {
         #[arg(long, conflicts_with = "id")]
         single_administrator: bool,
     },
-    /// Turn the two-administrator rule on, or off with another administrator's approval
+    /// Show or change the two-administrator rule
+    ///
+    /// While the rule is on, each change to it needs another administrator's approval.
     TwoAdministrators {
         /// New state of the rule
-        #[arg(value_parser = ["on", "off"])]
-        state: String,
+        #[arg(value_parser = ["on", "off"], conflicts_with_all = ["open_groups", "step_up"])]
+        state: Option<String>,
+        /// All groups whose members one administrator may change; without a value, none
+        #[arg(long, value_name = "GROUP", value_delimiter = ',', num_args = 0..)]
+        open_groups: Option<Vec<String>>,
+        /// Whether approvers must log in at the identity provider again, as with `@step_up`
+        #[arg(long, value_name = "BOOL")]
+        step_up: Option<bool>,
     },
     /// Back up the keys and the event log (run on a running control plane node)
     ///

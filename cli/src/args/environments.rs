@@ -14,11 +14,6 @@ pub(crate) enum EnvironmentsCommand {
     ///
     /// Options that you omit are reset to their defaults.
     Add(AddEnvironment),
-    /// Confirm another administrator's change to client authentication
-    Confirm {
-        /// Change ID as shown by `writ environments list`, such as prod@57
-        change: String,
-    },
 }
 
 #[derive(Debug, Args)]

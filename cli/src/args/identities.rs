@@ -53,14 +53,6 @@ pub(crate) enum IdentitiesCommand {
         #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
         valid: Option<u64>,
     },
-    /// Confirm an invitation, or a single sign-on user, as the second administrator
-    ///
-    /// A single sign-on user needs this to approve or confirm through a group that one
-    /// administrator assigned with `writ identities groups`.
-    Confirm {
-        /// Invitation ID (inv-…) as shown to the administrator who issued it, or a user ID
-        invitation: String,
-    },
     /// Run an access review: keep or disable each account, and sign off
     ///
     /// The review covers all enabled accounts, except your own and those in your delegation chain.

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IdentityProvidersCommand {
-    /// List providers, group mappings, workload rules and pending changes
+    /// List providers, group mappings and workload rules
     List,
     /// Add an OpenID Connect provider, or replace its settings
     ///
@@ -48,16 +48,6 @@ pub(crate) enum IdentityProvidersCommand {
     RemoveWorkload {
         /// Name of the rule
         name: String,
-    },
-    /// Confirm a change that another administrator proposed
-    Confirm {
-        /// Number of the change, as shown by `writ identity-providers list`
-        change: u64,
-    },
-    /// Discard a proposed change
-    Reject {
-        /// Number of the change, as shown by `writ identity-providers list`
-        change: u64,
     },
 }
 

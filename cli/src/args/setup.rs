@@ -91,7 +91,7 @@ pub(crate) struct ApplyArgs {
     /// Do not ask for confirmation; without a terminal, this is the default
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Print an invitation for each user that is added
+    /// Print or request an invitation for each user that is added
     #[arg(long)]
     pub(crate) invite: bool,
     /// Form of the changes in a dry run; `markdown` suits a pull request

@@ -316,7 +316,7 @@ async fn issue(
     request: v1::IssueTokenRequest,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let reply = client::once_approved(&mut admin, false, async |admin| {
+    let reply = client::secret_once_approved(&mut admin, async |admin| {
         admin.issue_token(request.clone()).await
     })
     .await?;

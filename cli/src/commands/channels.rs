@@ -28,7 +28,11 @@ pub(crate) async fn run(
             sentence(settings.format, &text, &json!({ "name": name, "delivered": true }));
         }
         ChannelsCommand::Remove { name } => {
-            admin.remove_channel(v1::ChannelRequest { name: name.clone() }).await?;
+            let request = v1::ChannelRequest { name: name.clone() };
+            client::once_approved(&mut admin, false, async |admin| {
+                admin.remove_channel(request.clone()).await
+            })
+            .await?;
             sentence(
                 settings.format,
                 &format!("Channel {name} is removed."),
@@ -66,12 +70,22 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         allow_private: args.allow_private,
         replace: args.replace,
     };
-    admin.add_channel(request).await?;
-    let secret = shown_secret.as_ref().map(|secret| {
+    let mut secret = shown_secret.as_ref().map(|secret| {
         format!(
             "\nGive this signing secret to the receiver. It is not shown again:\n\n    {secret}\n"
         )
     });
+    if let Err(status) = admin.add_channel(request).await {
+        // The channel starts on approval, which may come after this command has ended. The secret grants nothing in Writ.
+        if let Some((id, text)) = client::awaited_request(&status).zip(secret.take()) {
+            sentence(
+                settings.format,
+                text.trim_start(),
+                &json!({ "name": name, "secret": shown_secret, "request": id }),
+            );
+        }
+        client::approved(admin, false, status).await?;
+    }
     let text = format!(
         "Channel {name} is saved.{}\nTo try it: writ channels test {name}",
         secret.unwrap_or_default()

@@ -46,7 +46,11 @@ pub(crate) async fn run(
             key_rotation::rotate(settings, overlap, force).await
         }
         ClusterCommand::Finalize => finalize(settings).await,
-        ClusterCommand::TwoAdministrators { state } => {
+        ClusterCommand::TwoAdministrators { state: None, open_groups, step_up } => {
+            let open_groups = open_groups.map(|names| v1::GroupList { names });
+            rule_options(settings, v1::RuleOptions { open_groups, step_up }).await
+        }
+        ClusterCommand::TwoAdministrators { state: Some(state), .. } => {
             set_rule(settings.format, settings, state == "on").await
         }
         ClusterCommand::Recover { config, single_administrator: true, .. } => {
@@ -97,6 +101,32 @@ pub(crate) fn describe_rule(enabled: bool) -> &'static str {
             "the two-administrator rule is off; it turns on when a further administrator logs in"
         }
     }
+}
+
+/// Returns the options of the two-administrator rule under their names in `writ.yaml`.
+pub(crate) fn options_json(options: &v1::RuleOptions) -> serde_json::Value {
+    json!({ "open_groups": options.open_groups.as_ref().map(|it| &it.names), "step_up": options.step_up })
+}
+
+/// Sets the options that `changed` has, and shows the rule.
+async fn rule_options(
+    settings: &ClientSettings,
+    changed: v1::RuleOptions,
+) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    if changed != v1::RuleOptions::default() {
+        client::submit(&mut admin, v1::command::Command::SetRuleOptions(changed)).await?;
+    }
+    let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
+    let mut value = options_json(&status.rule_options.unwrap_or_default());
+    value["two_administrators"] = json!(status.two_administrators);
+    let fields = [
+        ("Rule is on", "two_administrators"),
+        ("Open groups", "open_groups"),
+        ("Step-up", "step_up"),
+    ];
+    crate::output::object(settings.format, &fields, &value);
+    Ok(CommandOutcome::Done)
 }
 
 async fn set_rule(

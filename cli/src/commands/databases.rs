@@ -28,8 +28,7 @@ pub(crate) fn done(
     what: &str,
     reply: v1::SubmitReply,
 ) -> Result<CommandOutcome> {
-    let v1::SubmitReply { first_event, last_event, epoch, waiting: _, next_steps: left_to_do } =
-        reply;
+    let v1::SubmitReply { first_event, last_event, epoch, next_steps: left_to_do } = reply;
     let value = json!({
         "first_event": first_event, "last_event": last_event, "epoch": epoch, "left_to_do": left_to_do,
     });

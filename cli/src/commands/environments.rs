@@ -12,7 +12,7 @@ use super::databases::done;
 use crate::args::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 use crate::client;
 use crate::failure::{CommandOutcome, Result, file};
-use crate::output::{OutputFormat, moment, rows, span};
+use crate::output::{rows, span};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ environments` subcommand.
@@ -23,25 +23,13 @@ pub(crate) async fn run(
     match command {
         EnvironmentsCommand::List => list(settings).await,
         EnvironmentsCommand::Add(add) => set(settings, add).await,
-        EnvironmentsCommand::Confirm { change } => {
-            let what = format!("client authentication change {change} is confirmed");
-            let confirm = Command::ConfirmLogins(v1::ConfirmLogins { change });
-            let mut admin = client::connect(settings).await?;
-            done(settings, &what, client::submit(&mut admin, confirm).await?)
-        }
     }
 }
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let reply = admin.list_environments(v1::Empty {}).await?.into_inner();
-    let v1::ListEnvironmentsReply { environments, waiting, databases: _ } = reply;
-    let mut list: Vec<Value> = environments.into_iter().map(row).collect();
-    for row in &mut list {
-        let theirs = waiting.iter().find(|waiting| row["name"] == waiting.environment.as_str());
-        row["waiting"] = theirs.map(change).unwrap_or_default();
-        row["waiting_change"] = row["waiting"]["change"].clone();
-    }
+    let list: Vec<Value> = reply.environments.into_iter().map(row).collect();
     let columns = [
         ("ENVIRONMENT", "name"),
         ("PROTECTED", "protected"),
@@ -49,33 +37,10 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("PAST THAT", "when_stale"),
         ("CERTIFICATES", "certificate_names"),
         ("OAUTH ISSUER", "oauth_issuer"),
-        ("TO BE CONFIRMED", "waiting_change"),
     ];
     let none = "no environments yet; add one with `writ environments add`";
     rows(settings.format, &columns, &list, none);
-    if settings.format == OutputFormat::Table {
-        waiting.iter().for_each(|waiting| crate::output::note(&explained(waiting)));
-    }
     Ok(CommandOutcome::Done)
-}
-
-/// Converts a pending change of client authentication to JSON, for the administrator who confirms
-/// it.
-fn change(waiting: &v1::WaitingLogins) -> Value {
-    let v1::Logins { certificates, oauth } = waiting.logins.clone().unwrap_or_default();
-    json!({
-        "change": waiting.change, "by": waiting.by, "until": moment(waiting.expires_at_micros),
-        "client_ca": certificates.as_ref().map(|certificates| &certificates.ca_pem),
-        "certificate_names": certificates.as_ref().map(names),
-        "oauth_issuer": oauth.map(|issuer| issuer.url),
-    })
-}
-
-fn explained(waiting: &v1::WaitingLogins) -> String {
-    let v1::WaitingLogins { change, environment, by, .. } = waiting;
-    format!(
-        "{by} has requested a change to client authentication in {environment}; review it with `writ environments list --json`. It takes effect when another administrator runs `writ environments confirm {change}`."
-    )
 }
 
 fn row(environment: v1::Environment) -> Value {
@@ -123,14 +88,7 @@ async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOu
     let environment = environment((name, protected), staleness_max, when_stale, logins);
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
-    if reply.waiting.is_empty() {
-        return done(settings, &what, reply);
-    }
-    eprintln!(
-        "Client authentication is unchanged until another administrator runs `writ environments confirm {}`.",
-        reply.waiting
-    );
-    done(settings, "the other settings are applied; the authentication change is pending", reply)
+    done(settings, &what, reply)
 }
 
 fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {

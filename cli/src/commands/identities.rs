@@ -16,19 +16,14 @@ use crate::setup::token::IssuedToken;
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
 pub(crate) fn invited(format: OutputFormat, issuer: &ClientSettings, reply: v1::InviteReply) {
-    let (name, confirmed) = (reply.name.clone(), reply.confirmed);
+    let name = reply.name.clone();
     let invitation = IssuedToken::invitation(issuer, reply);
     let ends = invitation.expires_at();
-    let value = json!({ "invitation": invitation.text, "name": name, "expires_at": ends, "confirmed": confirmed });
+    let value = json!({ "invitation": invitation.text, "name": name, "expires_at": ends });
     sentence(format, &invitation.text, &value);
     eprintln!(
         "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ login --invitation` and pastes it."
     );
-    if !confirmed {
-        eprintln!(
-            "If the user is an approver or has logged in before, another administrator must confirm it first: `writ identities confirm {name}`."
-        );
-    }
 }
 
 /// Runs a `writ identities` subcommand.
@@ -49,6 +44,11 @@ pub(crate) async fn run(
                 ("DISABLED", "disabled"),
             ];
             rows(settings.format, &columns, &list, "no identities yet");
+            for v1::WithheldMembership { user, group } in reply.withheld {
+                crate::output::note(&format!(
+                    "note: only SCIM lists {user} in {group}. That takes effect when a login confirms it, or with `writ identities groups`."
+                ));
+            }
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Add { id, name, groups, on_behalf_of } => {
@@ -74,14 +74,13 @@ pub(crate) async fn run(
         }
         IdentitiesCommand::Invite { id, valid } => {
             let request = v1::InviteRequest { principal: id, valid_ms: valid.unwrap_or(0) };
-            let reply = admin.invite(request).await?.into_inner();
+            let reply = client::secret_once_approved(&mut admin, async |admin| {
+                admin.invite(request.clone()).await
+            })
+            .await?;
             invited(settings.format, settings, reply);
             return Ok(CommandOutcome::Done);
         }
-        IdentitiesCommand::Confirm { invitation } => (
-            format!("{invitation} is confirmed"),
-            Command::ConfirmInvitation(v1::ConfirmInvitation { invitation }),
-        ),
         IdentitiesCommand::Review { answers } => {
             return super::access_reviews::run(settings, answers.as_deref()).await;
         }

@@ -12,7 +12,7 @@ use super::databases::done;
 use crate::args::{AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{moment, note, sentence, text, whole_rows};
+use crate::output::{sentence, whole_rows};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ identity-providers` subcommand.
@@ -56,43 +56,17 @@ pub(crate) async fn run(
         Subcommand::RemoveWorkload { name } => {
             (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
         }
-        Subcommand::Confirm { change } => return confirm(settings, change).await,
-        Subcommand::Reject { change } => {
-            (format!("change {change} is discarded"), Change::Reject(change))
-        }
     };
     let reply = submit(&mut client::connect(settings).await?, change).await?;
-    let Ok(number) = reply.waiting.parse::<u64>() else { return done(settings, &what, reply) };
-    sentence(settings.format, &pending(number), &json!({ "pending_change": number }));
-    Ok(CommandOutcome::Done)
-}
-
-/// Confirms a proposal, and prints what it was.
-async fn confirm(settings: &ClientSettings, change: u64) -> Result<CommandOutcome> {
-    let mut admin = client::connect(settings).await?;
-    let proposals = admin.list_trusts(v1::Empty {}).await?.into_inner().proposals;
-    let trust = proposals.into_iter().find(|it| it.number == change).and_then(|it| it.trust);
-    let row = row(trust.unwrap_or_default(), "");
-    let [kind, name, details] = ["kind", "name", "details"].map(|key| text(row.get(key)));
-    let what = format!("change {change} is confirmed: {kind} {name}, {details}");
-    done(settings, &what, submit(&mut admin, Change::Confirm(change)).await?)
-}
-
-fn pending(change: u64) -> String {
-    format!(
-        "This takes effect when another administrator runs `writ identity-providers confirm {change}`."
-    )
+    done(settings, &what, reply)
 }
 
 /// Generates a SCIM token, and prints it alone on its line so that it can be captured.
 async fn new_scim_token(settings: &ClientSettings, provider: String) -> Result<CommandOutcome> {
     let token = format!("writ-scim-{}", hex::encode(rand::random::<[u8; 32]>()));
     let change = add(scim_token(provider, &token));
-    let change = submit(&mut client::connect(settings).await?, change).await?.waiting.parse().ok();
-    sentence(settings.format, &token, &json!({ "token": token, "pending_change": change }));
-    if let Some(change) = change {
-        note(&pending(change));
-    }
+    submit(&mut client::connect(settings).await?, change).await?;
+    sentence(settings.format, &token, &json!({ "token": token }));
     Ok(CommandOutcome::Done)
 }
 
@@ -105,9 +79,10 @@ fn sha256(text: &str) -> Vec<u8> {
     aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
-/// Submits one change. The reply's `waiting` is its number if it needs confirmation.
-pub(crate) async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
-    Ok(admin.change_trust(v1::ChangeTrustRequest { change: Some(change) }).await?.into_inner())
+async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
+    let request = v1::ChangeTrustRequest { change: Some(change) };
+    client::once_approved(admin, false, async |admin| admin.change_trust(request.clone()).await)
+        .await
 }
 
 /// Returns the change that adds a trust.
@@ -158,22 +133,14 @@ fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> 
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_trusts(v1::Empty {}).await?.into_inner();
-    let mut list: Vec<Value> = reply.trusts.into_iter().map(|it| row(it, "active")).collect();
-    for v1::TrustProposal { number, by, trust, expires_at_micros } in reply.proposals {
-        let mut row = row(trust.unwrap_or_default(), &format!("change {number}, proposed by {by}"));
-        row["pending_change"] = json!(number);
-        row["expires_at"] = json!(moment(expires_at_micros));
-        list.push(row);
-    }
-    let columns =
-        [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details"), ("STATUS", "status")];
+    let list: Vec<Value> = reply.trusts.into_iter().map(row).collect();
+    let columns = [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details")];
     let none = "no identity providers yet; add one with `writ identity-providers add`";
     whole_rows(settings.format, &columns, &list, none);
     Ok(CommandOutcome::Done)
 }
 
-/// Describes a trust completely, because a second administrator confirms it from this text.
-fn row(trust: v1::Trust, status: &str) -> Value {
+fn row(trust: v1::Trust) -> Value {
     let (kind, name, details) = match trust.kind {
         Some(Kind::Provider(provider)) => {
             let mut details =
@@ -205,7 +172,7 @@ fn row(trust: v1::Trust, status: &str) -> Value {
         }
         None => ("unknown", String::new(), "upgrade writ to see this entry".to_owned()),
     };
-    json!({ "kind": kind, "name": name, "details": details, "status": status })
+    json!({ "kind": kind, "name": name, "details": details })
 }
 
 fn required(claims: BTreeMap<String, String>) -> impl Iterator<Item = String> {

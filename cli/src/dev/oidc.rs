@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use writ_proto::v1;
-use writ_proto::v1::change_trust_request::Change;
 use writ_proto::v1::trust::Kind;
 
 use super::state_files::{DevSettings, SECRETS};
 use super::{launch, progress, ready, sample_logins};
-use crate::commands::identity_providers::{add, scim_token, submit};
+use crate::commands::identity_providers::{add, scim_token};
 use crate::failure::{Failure, Result};
 use crate::settings::{secret_file, write_private};
 
@@ -105,14 +104,13 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         let (provider_group, group) = (provider_group.to_owned(), group.to_owned());
         Kind::Mapping(v1::GroupMapping { provider: NAME.to_owned(), provider_group, group })
     });
-    let mut admin = sample_logins::admin(dir).await?;
 
     for trust in
         [provider, scim_token(NAME.to_owned(), &scim_secret(dir)?)].into_iter().chain(mappings)
     {
-        if let Ok(proposal) = submit(&mut admin, add(trust)).await?.waiting.parse() {
-            submit(&mut sample_logins::second_admin(dir).await?, Change::Confirm(proposal)).await?;
-        }
+        let request = v1::ChangeTrustRequest { change: Some(add(trust)) };
+        sample_logins::approved(dir, async |admin| admin.change_trust(request.clone()).await)
+            .await?;
     }
     Ok(())
 }

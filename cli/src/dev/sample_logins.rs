@@ -36,7 +36,7 @@ pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
 }
 
 /// Returns a client of an administrator other than the first, for a change that needs one.
-pub(super) async fn second_admin(dir: &Path) -> Result<AdminClient> {
+async fn second_admin(dir: &Path) -> Result<AdminClient> {
     let all = admin(dir).await?.list_identities(v1::Empty {}).await?.into_inner().principals;
     let is_second = |it: &&v1::Principal| {
         it.id != ADMIN
@@ -46,16 +46,17 @@ pub(super) async fn second_admin(dir: &Path) -> Result<AdminClient> {
     };
     let none = || {
         Failure::no(
-            "this change needs a second administrator, who was removed less than a day ago; use another --data-dir",
+            "this change needs a second administrator, and there is none; use another --data-dir",
         )
     };
     Ok(log_in(dir, &all.iter().find(is_second).ok_or_else(none)?.id).await?.0)
 }
 
-/// Makes a call as the first administrator. If it needs a second one, approves it and repeats it.
+/// Makes a call as the first administrator. If it needs a second one, approves it. The call must be idempotent,
+/// because it is then repeated for its reply.
 pub(super) async fn approved<T>(
     dir: &Path,
-    call: impl AsyncFn(&mut AdminClient) -> std::result::Result<tonic::Response<T>, tonic::Status>,
+    call: impl AsyncFn(&mut AdminClient) -> client::CallResult<T>,
 ) -> Result<T> {
     let mut first = admin(dir).await?;
     let id = match call(&mut first).await {

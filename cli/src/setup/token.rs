@@ -117,7 +117,7 @@ impl IssuedToken {
             replaces: replaces.clone(),
         };
         let mut admin = client::connect(settings).await?;
-        let reply = client::once_approved(&mut admin, false, async |admin| {
+        let reply = client::secret_once_approved(&mut admin, async |admin| {
             admin.issue_join_token(request.clone()).await
         })
         .await?;

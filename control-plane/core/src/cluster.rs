@@ -25,7 +25,7 @@ const ADDRESS_BYTES_MAX: usize = 260;
 
 /// A command that acts on the control plane's own nodes.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ClusterCommand {
     /// Invites a node. Only the system may submit this: the new node receives all keys, so the
     /// inviter must already hold them.
@@ -50,7 +50,13 @@ pub enum ClusterCommand {
     SetAdministratorRule {
         enabled: bool,
     },
+    /// Changes options of that rule. `None` keeps an option's value.
+    SetRuleOptions {
+        open_groups: Option<BTreeSet<writ_model::GroupName>>,
+        step_up: Option<bool>,
+    },
     /// Performs a step of a key rotation.
+    #[serde(skip)]
     Keys(KeyCommand),
 }
 
@@ -128,6 +134,9 @@ pub(crate) fn decide(
             .map(|()| administrator_rule::initial(state, at).into_iter().collect()),
         ClusterCommand::SetAdministratorRule { enabled } => {
             administrator_rule::set(state, (actor, at), *enabled)
+        }
+        ClusterCommand::SetRuleOptions { open_groups, step_up } => {
+            crate::gate::options::set(state, actor, open_groups.as_ref(), *step_up)
         }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }

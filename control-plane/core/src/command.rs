@@ -18,8 +18,10 @@ pub struct Submission {
 }
 
 /// Any command. The commands of each subject are defined in that subject's module.
+///
+/// A command is serialized only while it waits for approval, so this is not part of the log format.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Command {
     /// Creates the initial state. Only the system may submit this, and only once.
     Bootstrap {
@@ -35,6 +37,11 @@ pub enum Command {
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
+    /// Casts an approving `vote` on the request for `change`. The last vote also makes the change.
+    ApproveChange {
+        vote: approvals::ApprovalCommand,
+        change: Box<Command>,
+    },
     /// Applies all of these commands in one epoch, or none of them.
     Batch(Vec<Command>),
 }

@@ -25,13 +25,13 @@ pub fn decide(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let mut events = decide_part(state, submission, check_policies)?;
-    events.extend(identity::administrator_rule::turned_on(state, submission, &events));
-    match submission.command {
-        // A trust has its own confirmation. Approvals are frequent, and have their own rules.
-        Command::Federation(_) | Command::Approvals(_) => Ok(events),
-        _ => approvals::config_changes::admit(state, (&submission.actor, submission.at), events),
+    let events = decide_part(state, submission, check_policies)?;
+    let mut events = crate::gate::admit(state, submission, events)?;
+    if let Command::ApproveChange { change, .. } = &submission.command {
+        events.extend(approvals::config_changes::apply(state, submission.at, &events, change)?);
     }
+    events.extend(identity::administrator_rule::turned_on(state, submission, &events));
+    Ok(events)
 }
 
 /// Like [`decide`], without the check for a second administrator. A batch gets that check as a whole.
@@ -51,7 +51,9 @@ pub(crate) fn decide_part(
         Command::Policy(command) => policy::decide(state, by, command, check_policies),
         Command::Databases(command) => databases::decide(state, by, command),
         Command::Fleet(command) => fleet::decide(state, by, command),
-        Command::Approvals(command) => approvals::decide(state, by, command),
+        Command::Approvals(command) | Command::ApproveChange { vote: command, .. } => {
+            approvals::decide(state, by, command)
+        }
         Command::Cluster(command) => cluster::decide(state, by, command),
         Command::Notifications(command) => notifications::decide(state, by, command),
         Command::Batch(commands) => {
@@ -151,9 +153,16 @@ pub fn seal(
     let mut seq = state.last;
     let mut previous_hash = state.last_hash;
     let mut sealed = Vec::with_capacity(events.len());
+    let mut actor = submission.actor.clone();
     for event in events {
+        // The vote is the approver's, but the change that follows it is its author's.
+        if let Event::ApprovalUsed { id, .. } = &event
+            && let Some(change) = state.approvals.get(id).filter(|it| it.request.config.is_some())
+        {
+            actor = ActorName::Principal(change.request.principal.clone());
+        }
         seq = EventSeq(seq.0.saturating_add(1));
-        let (at, actor) = (submission.at, submission.actor.clone());
+        let (at, actor) = (submission.at, actor.clone());
         let body = EventBody { seq, at, actor, epoch, event };
         let envelope = EventEnvelope::seal(&body, previous_hash)?;
         previous_hash = envelope.hash();

@@ -2,7 +2,7 @@
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
-use crate::databases::{classifications, login_methods};
+use crate::databases::classifications;
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, approval_events, deployment_events, notification_events};
 use crate::federation::evolve as federation;
@@ -15,6 +15,7 @@ use crate::{cluster, databases, fleet, key_rotation, notifications, restore, sci
 /// audit trail.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
+    crate::identity::holders::evolve(state, envelope);
     match &envelope.event {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
@@ -26,7 +27,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::KeysStaged { token_key, ca } => key_rotation::staged(state, token_key, *ca),
         Event::KeysRotated { .. } => key_rotation::rotated(state, envelope),
         Event::KeysRetired {} => key_rotation::retired(state),
-        Event::SessionKilled { .. } => {}
+        Event::SessionKilled { .. } | Event::LoginNameDiffered { .. } => {}
+        Event::TwoAdministratorOptionsSet { options } => state.rule_options = options.clone(),
         Event::LoggedIn { id, .. } => rule::logged_in(state, id),
         Event::TwoAdministratorRuleSet { enabled, .. } => rule::was_set(state, *enabled),
         Event::WorkloadAdmitted { .. } => crate::fleet::workloads::admitted(state, envelope),
@@ -39,23 +41,22 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::token_key_added(state, key),
         Event::PasswordSet { .. } => password::was_set(state, envelope),
-        Event::PasswordRemoved { id, number } => password::was_removed(state, at, id, *number),
+        Event::PasswordRemoved { id, number } => password::was_removed(state, id, *number),
         Event::InvitationIssued { .. } => invitation::issued(state, envelope),
         Event::InvitationConfirmed { hash } => invitation::confirmed(state, hash),
         Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove(hash),
         Event::InvitationUsed { .. } => invitation::used(state, envelope),
         Event::TokenIssued { token } => tokens::issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::revoked(state, at, id, *expires_at),
-        Event::TrustProposed { .. } => federation::proposed(state, envelope),
-        Event::TrustAdded { trust, proposal } => federation::added(state, at, trust, *proposal),
+        Event::TrustProposed { .. } | Event::LoginsProposed { .. } => {}
+        Event::TrustAdded { trust, .. } => federation::added(state, at, trust),
         Event::TrustRemoved { removal } => federation::removed(state, removal),
         Event::FirstAdministratorNamed { provider, id } => federation::named(state, provider, id),
-        Event::ExternalAccountSet { id, account } => federation::account_set(state, id, account),
+        Event::ExternalAccountSet { .. } => federation::account_changed(state, envelope),
         Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
         Event::PoliciesApplied { files } => crate::policy::applied(state, envelope, files),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
-        Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
         Event::DatabaseSet { database, key } => databases::was_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::removed(state, name),
         Event::ClassificationDetected { .. } => classify(state, &envelope.event),

@@ -17,6 +17,7 @@ pub mod event;
 mod evolve;
 pub mod federation;
 pub mod fleet;
+pub mod gate;
 pub mod identity;
 pub mod key_rotation;
 pub mod notifications;
@@ -30,12 +31,11 @@ pub mod state;
 pub use approvals::approval::{
     Approval, ApprovalRequest, ApprovalStatus, RequestDelegation, TouchedColumn, Vote,
 };
-pub use approvals::config_changes::{ConfigChange, UnapprovedChange};
+pub use approvals::config_changes::ConfigChange;
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
 pub use approvals::waiters::{Waiter, WaiterList, WaitingSession};
 pub use command::{Command, Submission};
 pub use databases::classifications::ClassifiedColumns;
-pub use databases::login_methods::PendingLoginChange;
 pub use decide::{decide, seal};
 pub use envelope::{
     ChainError, ChainLinks, EVENT_BYTES_MAX, EventBody, EventEnvelope, EventReadError,
@@ -45,6 +45,7 @@ pub use event::{ActorName, Event, EventHash, LEVEL, NodeKind};
 pub use fleet::departure::{DepartedNode, DepartedNodes};
 pub use fleet::operations::SessionToEnd;
 pub use fleet::{FleetNode, JoinToken, NodeDrain, host_names};
+pub use gate::UnapprovedChange;
 pub use identity::invitation::{CredentialRegistry, IssuedToken, invitation_name};
 pub use persistent_map::PersistentMap;
 pub use policy::PolicyCheck;

@@ -17,7 +17,7 @@ pub const POLICY_FILES_MAX: usize = 1_000;
 pub type PolicyCheck<'a> = &'a dyn Fn(&[PolicyFile]) -> Result<(), String>;
 
 /// A command that acts on the policy set.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum PolicySetCommand {
     /// Replaces the whole policy set.
     ApplyPolicies {

@@ -2,7 +2,7 @@
 
 use writ_model::config::ActorError;
 
-use crate::approvals::config_changes::UnapprovedChange;
+use crate::gate::UnapprovedChange;
 
 /// The category of a refusal, which determines the status code that the caller sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub enum Refusal {
     /// The principal cannot act.
     #[error(transparent)]
     Actor(#[from] ActorError),
-    /// C7: the command loosens a control, and no second administrator has approved it.
+    /// C7: the command changes the configuration, and no second administrator has approved it.
     #[error("nothing has changed, because a second administrator must approve this")]
     NeedsApproval(Box<UnapprovedChange>),
     /// The command conflicts with an existing object or a limit.
@@ -106,19 +106,6 @@ pub enum Refusal {
         "the invitation {0}; an administrator can issue a new one with `writ identities invite`"
     )]
     Invitation(&'static str),
-    /// C6: the invitation needs confirmation. A single administrator can neither create an approver
-    /// nor impersonate an existing user.
-    #[error(
-        "{by} alone invited {id}; another administrator, or {id} on a machine that is logged in, must confirm the invitation with `writ identities confirm {invitation}`"
-    )]
-    Unconfirmed {
-        /// The invited user.
-        id: String,
-        /// The issuer of the invitation.
-        by: String,
-        /// The invitation's name.
-        invitation: String,
-    },
     /// The claims from an identity provider or a platform do not allow a login.
     #[error("{0}")]
     Login(String),
@@ -148,8 +135,7 @@ impl Refusal {
             | Self::NotTheConfirmer(_)
             | Self::JoinToken(_)
             | Self::Invitation(_)
-            | Self::Login(_)
-            | Self::Unconfirmed { .. } => RefusalKind::Forbidden,
+            | Self::Login(_) => RefusalKind::Forbidden,
             Self::NotFound { .. }
             | Self::NoColumn { .. }
             | Self::NoTag { .. }

@@ -15,12 +15,12 @@ use crate::approvals::approval::Approval;
 use crate::approvals::waiters::Waiter;
 use crate::cluster::ControlNodes;
 use crate::databases::classifications::ClassifiedColumns;
-use crate::databases::login_methods::PendingLoginChange;
 use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
 use crate::event::{Event, EventHash, LEVEL};
 use crate::evolve::evolve;
 use crate::fleet::departure::DepartedNodes;
 use crate::fleet::{FleetNode, JoinToken};
+use crate::gate::options::RuleOptions;
 use crate::identity::administrators::UserHistory;
 use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
@@ -31,7 +31,7 @@ use crate::restore::LostEvents;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
-pub const STATE_FORMAT: u32 = 5;
+pub const STATE_FORMAT: u32 = 6;
 
 /// Metadata about the log itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,9 +87,8 @@ pub struct ControlState {
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,
     /// All environments.
     pub environments: PersistentMap<EnvironmentName, Environment>,
-    /// Proposed login methods that await a second administrator.
-    #[serde(default)]
-    pub logins_waiting: PersistentMap<EnvironmentName, PendingLoginChange>,
+    /// The options of the two-administrator rule.
+    pub rule_options: RuleOptions,
     /// All databases.
     pub databases: PersistentMap<DatabaseKey, Database>,
     /// The column classifications of each database.

@@ -117,12 +117,11 @@ impl FederationService {
     ) -> Result<String, LoginError> {
         let state = self.leader.state();
         let federation = &state.credentials.federation;
-        let proposed = federation.proposals.iter().filter_map(|it| match &it.trust {
-            Trust::Provider { settings, .. } => Some(settings),
-            _ => None,
-        });
-        let known = federation.providers.values().map(|it| &it.settings).chain(proposed);
-        let known = known.filter_map(|it| it.sealed_client_secret.as_ref());
+        let known = federation
+            .providers
+            .values()
+            .flat_map(|it| &it.settings.sealed_client_secret)
+            .chain(state.proposed_secrets());
         let sealed =
             self.keys.get().stored_values.reseal(&secret_purpose(settings), &secret, known);
         sealed.map_err(|_| LoginError::Internal("could not encrypt a secret".to_owned()))

@@ -1,11 +1,13 @@
 //! The state that the calls of `AdminService` share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use writ_model::DurationMs;
+use writ_control_core::Event;
+use writ_model::{DurationMs, PrincipalId};
 use writ_proto::v1;
 
 use crate::deployment_leases::DeploymentLeases;
@@ -41,6 +43,22 @@ pub(crate) struct AdminHandler {
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) local: Arc<LocalSettings>,
     pub(crate) stop: CancellationToken,
+}
+
+impl AdminHandler {
+    /// Lists the credentials to replace, because their holder is `named` or was disabled by the command.
+    pub(super) fn reminders(
+        &self,
+        outcome: &CommandOutcome,
+        named: Option<&PrincipalId>,
+    ) -> Vec<String> {
+        let disabled = outcome.events.iter().filter_map(|it| {
+            if let Event::PrincipalDisabled { id } = it { Some(id) } else { None }
+        });
+        let holders: BTreeSet<_> = disabled.chain(named).collect();
+        let (state, at) = (self.leader.state(), self.leader.log_time());
+        holders.into_iter().flat_map(|it| state.credentials_to_replace(it, at)).collect()
+    }
 }
 
 pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {

@@ -5,17 +5,14 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::password::ServicePassword;
-use writ_control_core::{
-    ActorName, Approval, Command, ControlState, GROUP_ADMINS, PendingLoginChange, databases,
-    identity,
-};
+use writ_control_core::{ActorName, Approval, Command, ControlState, identity};
 use writ_model::config::Environment;
 use writ_model::{ApprovalId, DatabaseName, EventSeq, PrincipalId, database_reference};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
 use crate::auth::caller::bearer;
-use crate::convert::{id, status, wire_logins};
+use crate::convert::{id, status};
 use crate::federation::LoginProgress;
 use crate::grpc::admin_handler::{AdminHandler, submit_reply, unknown};
 use crate::grpc::approvals::is_listed_for;
@@ -41,22 +38,16 @@ impl AdminService for AdminHandler {
         let plan = convert::plan(request.get_ref());
         let command =
             convert::command(request.into_inner(), (fresh, caller.authenticated_at()), &seal)?;
-        let (environment, disabled) = match &command {
-            Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }) => {
-                (Some(environment.name.clone()), None)
-            }
+        // Disabling a principal again repeats the reminders.
+        let named = match &command {
             Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
-                (None, Some(id.clone()))
+                Some(id.clone())
             }
-            _ => (None, None),
+            _ => None,
         };
         let outcome = self.submit_change(&caller, command, plan).await?;
-        let state = self.leader.state();
-        let waiting =
-            environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));
         Ok(Response::new(v1::SubmitReply {
-            waiting: waiting.unwrap_or_default(),
-            next_steps: disabled.map(|id| convert::passwords_left(&state, &id)).unwrap_or_default(),
+            next_steps: self.reminders(&outcome, named.as_ref()),
             ..submit_reply(&outcome)
         }))
     }
@@ -183,8 +174,7 @@ impl AdminService for AdminHandler {
         &self,
         _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListTrustsReply>, Status> {
-        let (state, at) = (self.leader.state(), self.leader.log_time());
-        Ok(Response::new(federation::list_trusts(&state.credentials.federation, at)))
+        Ok(Response::new(federation::list_trusts(&self.leader.state().credentials.federation)))
     }
 
     async fn scim(
@@ -411,13 +401,8 @@ impl AdminService for AdminHandler {
             all || databases.iter().any(|database| database.environment == name)
         };
         let environments = state.environments.values().filter(seen).map(Into::into).collect();
-        let administers = state.is_member(caller.id(), &[GROUP_ADMINS]);
-        let now = self.leader.log_time();
-        let waits = |waiting: &PendingLoginChange| administers && waiting.expires_at > now;
-        let waiting = state.logins_waiting.iter().filter(|(_, waiting)| waits(waiting));
-        let waiting = waiting.map(|(name, waiting)| wire_logins(name, waiting)).collect();
         let databases = state.databases.values().filter(|_| all).map(without_place).collect();
-        Ok(Response::new(v1::ListEnvironmentsReply { environments, waiting, databases }))
+        Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
 
     async fn list_identities(
@@ -426,7 +411,11 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
         let state = self.leader.state();
         let principals = state.principals.values().map(Into::into).collect();
+        let withheld = state.withheld_memberships().into_iter().map(|(user, group)| {
+            v1::WithheldMembership { user: user.to_string(), group: group.to_string() }
+        });
         Ok(Response::new(v1::ListIdentitiesReply {
+            withheld: withheld.collect(),
             principals,
             groups: convert::texts(state.groups.iter()),
         }))

@@ -1,10 +1,10 @@
 //! The `Apply` call, which makes several changes atomically or reports what they would do.
 
 use tonic::Status;
-use writ_control_core::approvals::config_changes::needing_approval;
 use writ_control_core::federation::FederationCommand;
+use writ_control_core::gate::needs_approval;
 use writ_control_core::notifications::NotificationCommand;
-use writ_control_core::{Command, Event, Submission, batch};
+use writ_control_core::{Command, Submission, batch};
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 
@@ -19,16 +19,6 @@ const CHANGES_MAX: usize = 5_000;
 
 fn labelled(label: &str, error: &Status) -> Status {
     Status::new(error.code(), format!("{label}: {}", error.message()))
-}
-
-fn result(events: &[Event], needs_approval: bool) -> v1::ChangeResult {
-    let is_proposal =
-        |it: &Event| matches!(it, Event::TrustProposed { .. } | Event::LoginsProposed { .. });
-    v1::ChangeResult {
-        has_effect: !events.is_empty(),
-        needs_confirmation: events.iter().any(is_proposal),
-        needs_approval,
-    }
 }
 
 impl AdminHandler {
@@ -55,7 +45,10 @@ impl AdminHandler {
         let results = match batch::decide_each(&state, by, &commands, &|_| Ok(())) {
             Ok(events) => events
                 .iter()
-                .map(|it| result(it, needing_approval(&state, by, it).is_some()))
+                .map(|it| v1::ChangeResult {
+                    has_effect: !it.is_empty(),
+                    needs_approval: needs_approval(&state, by.1, it),
+                })
                 .collect(),
             Err((index, refusal)) if dry_run => {
                 let label = checks.get(index).map_or("", |(label, _)| label);

@@ -3,7 +3,10 @@
 use tonic::Status;
 use writ_control_core::approvals::access::PermittedAccess;
 use writ_control_core::approvals::{ApprovalCommand, summary};
-use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState, Event};
+use writ_control_core::gate::effects::ChangedValue;
+use writ_control_core::{
+    Approval, ApprovalRequest, ApprovalStatus, ControlState, Event, GROUP_ADMINS,
+};
 use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
@@ -148,7 +151,23 @@ impl AdminHandler {
         // leaked.
         let approval = state.approvals.get(&id).filter(|a| may_see(&state, caller.actor(), a));
         let approval = approval.ok_or_else(|| unknown("approval", &id, "writ approvals list"))?;
-        Ok(self.described(&state, caller, approval, wire_whole_approval(approval)))
+        let mut wire = wire_whole_approval(approval);
+        let may_see_values = approval.request.principal == *caller.id()
+            || state.is_member(caller.id(), &[GROUP_ADMINS]);
+        if let Some(change) =
+            wire.request.as_mut().and_then(|it| it.config.as_mut()).filter(|_| may_see_values)
+        {
+            let values = self.proposed_command(approval).into_iter().flat_map(|it| it.values);
+            change.values = values
+                .map(|ChangedValue { object, setting, old, new }| v1::ChangedValue {
+                    object,
+                    setting,
+                    old,
+                    new,
+                })
+                .collect();
+        }
+        Ok(self.described(&state, caller, approval, wire))
     }
 
     /// Adds the fields that only users need. They describe the whole request, even if `wire` is
@@ -172,7 +191,9 @@ impl AdminHandler {
         let replaced = state.replaced_templates(approval).next().filter(|_| is_open);
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
+        let requesters = [&request.principal].into_iter().chain(&approval.involved);
         v1::Approval {
+            credential_holders: requesters.flat_map(|it| state.describe_holders(it, at)).collect(),
             waits_for: step.flatten().map(|(_, step)| texts(&step.approvers)).unwrap_or_default(),
             access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
             summary: summary::sentence(&request) + &replacing.unwrap_or_default(),

@@ -1,9 +1,9 @@
 //! The calls that manage notification channels.
 
 use tonic::Status;
+use writ_control_core::Command;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, ChannelFilter, NotificationCommand};
-use writ_control_core::{Command, Submission, decide};
 use writ_model::ChannelName;
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
@@ -69,13 +69,11 @@ impl AdminHandler {
         request: v1::AddChannelRequest,
     ) -> Result<v1::SubmitReply, Status> {
         let (command, target) = self.parse_channel(request)?;
-        let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
         // Decide first, so that only an administrator can make this node resolve a name.
-        if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
-            self.check_remote(&submission.command, Some(&target)).await?;
+        if self.is_acceptable(caller, &command) {
+            self.check_remote(&command, Some(&target)).await?;
         }
-        let outcome = self.leader.submit(submission.actor, submission.command).await;
-        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+        Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
     }
 
     pub(crate) async fn delete_channel(
@@ -84,8 +82,7 @@ impl AdminHandler {
         name: &str,
     ) -> Result<v1::SubmitReply, Status> {
         let command = NotificationCommand::RemoveChannel { name: id("name", name)? };
-        let outcome = self.leader.submit(caller.name(), command.into()).await;
-        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+        Ok(submit_reply(&self.submit_change(caller, command.into(), String::new()).await?))
     }
 
     pub(crate) fn channels(&self) -> v1::ListChannelsReply {

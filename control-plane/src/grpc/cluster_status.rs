@@ -34,6 +34,12 @@ impl AdminHandler {
         });
         v1::ClusterStatusReply {
             node: metrics.id,
+            rule_options: Some(v1::RuleOptions {
+                open_groups: Some(v1::GroupList {
+                    names: crate::convert::texts(&state.rule_options.open_groups),
+                }),
+                step_up: Some(state.rule_options.step_up),
+            }),
             two_administrators: state.needs_two_administrators(self.leader.log_time()),
             leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
             term: metrics.current_term,

@@ -1,8 +1,12 @@
 //! Submits commands that may need a second administrator (C7), and makes the request for those that do.
 
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::{Command, Refusal};
+use writ_control_core::gate::effects::ChangedValue;
+use writ_control_core::{Approval, Command, Event, Refusal, Submission, UnapprovedChange, decide};
+use writ_model::config::PolicyFile;
+use writ_model::{ApprovalId, BindingDigest};
 use writ_node::text_diff;
 use writ_policy::changed_files;
 use writ_proto::approvals::APPROVAL_KEY;
@@ -20,6 +24,31 @@ fn waiting(message: String, request: &str) -> Status {
     status
 }
 
+/// The encrypted part of a request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ProposedCommand {
+    command: Command,
+    pub(super) values: Vec<ChangedValue>,
+}
+
+fn purpose(digest: BindingDigest) -> String {
+    format!("change {}", hex::encode(digest.0))
+}
+
+/// Returns the error that tells an author about their request.
+fn requested(approval: &Approval) -> Status {
+    let Approval { id, request, .. } = approval;
+    let who = if request.quorum == 1 { "another administrator" } else { "two administrators" };
+    let next = match request.config.iter().any(|it| it.applies_on_approval()) {
+        true => "the change then takes effect",
+        false => "then run this command again to get the secret",
+    };
+    let message = format!(
+        "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}"
+    );
+    waiting(message, id.as_str())
+}
+
 impl AdminHandler {
     /// Submits a command. If it needs an approval that it lacks, requests that approval and fails.
     /// `plan` is the caller's plan for a new policy.
@@ -29,56 +58,112 @@ impl AdminHandler {
         command: Command,
         plan: String,
     ) -> Result<CommandOutcome, Status> {
+        let command = self.with_approved_change(command)?;
         // The diff must start from the set that the digest covers, which cannot be older than this one.
         let in_force = self.leader.state().policies.clone();
-        let mut needed = match self.leader.submit(caller.name(), command).await {
+        let mut needed = match self.leader.submit(caller.name(), command.clone()).await {
             Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => needed,
             outcome => return outcome.map_err(|error| status(&error)),
         };
         let digest = needed.digest;
-        let pending = || {
-            let state = self.leader.state();
-            state
-                .pending_change(digest, self.leader.log_time())
-                .map(|it| (it.id.to_string(), it.request.quorum))
-        };
-        if pending().is_none() {
-            if let Some(proposed) = needed.change.policies.clone() {
-                if plan.is_empty() {
-                    return Err(waiting(
-                        "a second administrator must approve this policy; send it with its plan"
-                            .to_owned(),
-                        "",
-                    ));
-                }
-                if in_force != self.leader.state().policies {
-                    return Err(Status::aborted(
-                        "somebody has just changed the policy; run the command again",
-                    ));
-                }
-                let diff = move || {
-                    text_diff::unified("in force", "proposed", changed_files(&in_force, &proposed))
-                };
-                let diff = tokio::task::spawn_blocking(diff).await;
-                (needed.change.diff, needed.change.plan) =
-                    (diff.map_err(|error| Status::internal(error.to_string()))?, plan);
-            }
-            let request = ApprovalCommand::RequestChange {
-                id: id("id", &self.ids.fresh("apr", self.leader.now()))?,
-                change: needed,
-            };
-            self.leader
-                .submit(caller.name(), request.into())
-                .await
-                .map_err(|error| status(&error))?;
+        let pending =
+            || self.leader.state().pending_change(digest, self.leader.log_time()).map(requested);
+        if let Some(known) = pending() {
+            return Err(known);
         }
-        let (id, quorum) = pending().ok_or_else(|| {
-            Status::aborted("the request was just decided; run the command again")
+        if let Some(proposed) = needed.change.policies.clone() {
+            if plan.is_empty() {
+                return Err(waiting(
+                    "a second administrator must approve this policy; send it with its plan"
+                        .to_owned(),
+                    "",
+                ));
+            }
+            (needed.change.diff, needed.change.plan) =
+                (self.policy_diff(in_force.to_vec(), proposed).await?, plan);
+        }
+        let id = self.request_change(caller, command, needed).await?;
+        let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));
+        Err(new.or_else(pending).unwrap_or_else(|| {
+            Status::aborted("the request was just decided; see `writ approvals list --all`")
+        }))
+    }
+
+    /// Returns true if the caller may run a command, now or with an approval.
+    pub(super) fn is_acceptable(&self, caller: &Caller, command: &Command) -> bool {
+        let submission = Submission {
+            actor: caller.name(),
+            at: self.leader.log_time(),
+            command: command.clone(),
+        };
+        matches!(
+            decide(&self.leader.state(), &submission, &|_| Ok(())),
+            Ok(_) | Err(Refusal::NeedsApproval(_))
+        )
+    }
+
+    async fn policy_diff(
+        &self,
+        in_force: Vec<PolicyFile>,
+        proposed: Vec<PolicyFile>,
+    ) -> Result<String, Status> {
+        if in_force != *self.leader.state().policies {
+            return Err(Status::aborted(
+                "somebody has just changed the policy; run the command again",
+            ));
+        }
+        let diff =
+            move || text_diff::unified("in force", "proposed", changed_files(&in_force, &proposed));
+        tokio::task::spawn_blocking(diff).await.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Makes the request. Returns its id, unless an equal request is pending.
+    async fn request_change(
+        &self,
+        caller: &Caller,
+        command: Command,
+        mut change: Box<UnapprovedChange>,
+    ) -> Result<Option<ApprovalId>, Status> {
+        let proposed = ProposedCommand { command, values: std::mem::take(&mut change.values) };
+        let sealed = self.keys.get().stored_values.seal(&purpose(change.digest), &proposed);
+        change.change.proposal.get_or_insert_default().sealed =
+            sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
+        let request = ApprovalCommand::RequestChange {
+            id: id("id", &self.ids.fresh("apr", self.leader.now()))?,
+            change,
+        };
+        let outcome = self
+            .leader
+            .submit(caller.name(), request.into())
+            .await
+            .map_err(|error| status(&error))?;
+        // A retried call gets the events of its first attempt, which had another id.
+        Ok(outcome.events.iter().find_map(Event::approval).cloned())
+    }
+
+    /// Decrypts the command of a request, if it has one that this version can read.
+    pub(super) fn proposed_command(&self, approval: &Approval) -> Option<ProposedCommand> {
+        let proposal = approval.request.config.as_ref()?.proposal.as_ref()?;
+        self.keys
+            .get()
+            .stored_values
+            .open(&purpose(approval.request.binding_digest), &proposal.sealed)
+    }
+
+    /// Adds the proposed command to a vote that approves a change. Returns any other command as it is.
+    fn with_approved_change(&self, command: Command) -> Result<Command, Status> {
+        let Command::Approvals(vote @ ApprovalCommand::Vote { id, approve: true, .. }) = &command
+        else {
+            return Ok(command);
+        };
+        let state = self.leader.state();
+        let Some(approval) = state.approvals.get(id).filter(|it| it.request.config.is_some())
+        else {
+            return Ok(command);
+        };
+        let proposed = self.proposed_command(approval).ok_or_else(|| {
+            Status::failed_precondition(format!("{id} is from another version of Writ; deny it, and ask its author for a new request"))
         })?;
-        let who = if quorum == 1 { "another administrator" } else { "two administrators" };
-        let message = format!(
-            "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; then run this command again"
-        );
-        Err(waiting(message, &id))
+        Ok(Command::ApproveChange { vote: vote.clone(), change: Box::new(proposed.command) })
     }
 }

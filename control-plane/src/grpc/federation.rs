@@ -2,19 +2,19 @@
 //! work to the `FederationService` and the state machine.
 
 use tonic::Status;
+use writ_control_core::EventHash;
 use writ_control_core::federation::claims::ClaimConditions;
 use writ_control_core::federation::trust::{
     GroupMapping, ProviderSettings, TokenIssuer, Trust, TrustRemoval, WorkloadRule,
 };
 use writ_control_core::federation::{Federation, FederationCommand};
-use writ_control_core::{EventHash, Submission, decide};
-use writ_model::{EventSeq, ProviderName, Timestamp};
+use writ_model::ProviderName;
 use writ_proto::v1;
 use writ_proto::v1::change_trust_request::Change;
 use writ_proto::v1::trust::Kind;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, invalid, some, status};
+use crate::convert::{id, invalid, some};
 use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
 use crate::grpc::admin_handler::{AdminHandler, submit_reply};
 
@@ -95,12 +95,12 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::ChangeTrustRequest,
     ) -> Result<v1::SubmitReply, Status> {
-        let command = self.parse_trust_change(request)?;
-        if let FederationCommand::AddTrust { trust } = command {
-            return self.add_trust(caller, *trust).await;
+        let command = self.parse_trust_change(request)?.into();
+        // Decide first, so that only an administrator can make this node contact a URL.
+        if self.is_acceptable(caller, &command) {
+            self.check_remote(&command, None).await?;
         }
-        let outcome = self.leader.submit(caller.name(), command.into()).await;
-        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+        Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
     }
 
     pub(crate) fn parse_trust_change(
@@ -112,10 +112,6 @@ impl AdminHandler {
             Change::Add(trust) => {
                 FederationCommand::AddTrust { trust: Box::new(self.parse_trust(trust)?) }
             }
-            Change::Confirm(number) => {
-                FederationCommand::ConfirmTrust { proposal: EventSeq(number) }
-            }
-            Change::Reject(number) => remove(TrustRemoval::Proposal { event: EventSeq(number) }),
             Change::RemoveProvider(name) => {
                 remove(TrustRemoval::Provider { name: id("name", &name)? })
             }
@@ -130,22 +126,6 @@ impl AdminHandler {
                 remove(TrustRemoval::Mapping { provider, mapping })
             }
         })
-    }
-
-    async fn add_trust(&self, caller: &Caller, trust: Trust) -> Result<v1::SubmitReply, Status> {
-        let command = FederationCommand::AddTrust { trust: Box::new(trust.clone()) }.into();
-        let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
-        // Decide first, so that only an administrator can make this node contact a URL.
-        if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
-            self.sso.check_issuer(&trust).await?;
-        }
-        let outcome = self.leader.submit(submission.actor, submission.command).await;
-        let reply = submit_reply(&outcome.map_err(|error| status(&error))?);
-        let state = self.leader.state();
-        let proposal =
-            state.credentials.federation.open_proposals(submission.at).find(|it| it.trust == trust);
-        let waiting = proposal.map(|proposal| proposal.event.to_string()).unwrap_or_default();
-        Ok(v1::SubmitReply { waiting, ..reply })
     }
 
     fn parse_trust(&self, wire: v1::Trust) -> Result<Trust, Status> {
@@ -221,8 +201,8 @@ fn parse_mapping(wire: v1::GroupMapping) -> Result<(ProviderName, GroupMapping),
     Ok((id("provider", &provider)?, GroupMapping { provider_group, group: id("group", &group)? }))
 }
 
-/// Lists the providers, their SCIM tokens and mappings, the workload rules and the open proposals.
-pub(crate) fn list_trusts(federation: &Federation, at: Timestamp) -> v1::ListTrustsReply {
+/// Lists the providers, their SCIM tokens and mappings, and the workload rules.
+pub(crate) fn list_trusts(federation: &Federation) -> v1::ListTrustsReply {
     let mut trusts = Vec::new();
     for (name, provider) in federation.providers.iter() {
         trusts.push(Trust::Provider { name: name.clone(), settings: provider.settings.clone() });
@@ -233,14 +213,8 @@ pub(crate) fn list_trusts(federation: &Federation, at: Timestamp) -> v1::ListTru
     }
     let workloads = federation.workloads.to_map().into_iter();
     trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
-    let proposals = federation.open_proposals(at).map(|proposal| v1::TrustProposal {
-        number: proposal.event.0,
-        by: proposal.by.to_string(),
-        trust: Some(wire_trust(proposal.trust.clone())),
-        expires_at_micros: proposal.expires_at.0,
-    });
     let trusts = trusts.into_iter().map(wire_trust).collect();
-    v1::ListTrustsReply { trusts, proposals: proposals.collect() }
+    v1::ListTrustsReply { trusts }
 }
 
 fn wire_trust(trust: Trust) -> v1::Trust {

@@ -3,7 +3,7 @@
 
 use tonic::Status;
 use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
-use writ_control_core::{ActorName, Command, Event, EventHash, identity, invitation_name};
+use writ_control_core::{ActorName, Command, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 use writ_node::key_proof;
@@ -28,9 +28,9 @@ impl AdminHandler {
     ) -> Result<v1::InviteReply, Status> {
         let v1::InviteRequest { principal, valid_ms } = request.get_ref().clone();
         let principal: PrincipalId = id("principal", &principal)?;
-        let by = match request.extensions().get() {
-            Some(RequestSender::Machine(invited)) if *invited == principal => ActorName::System,
-            _ => auth::caller(&request)?.name(),
+        let caller = match request.extensions().get() {
+            Some(RequestSender::Machine(invited)) if *invited == principal => None,
+            _ => Some(auth::caller(&request)?),
         };
         let invitation = self.keys.secret("writ-invitation", &self.ids);
         let hash = EventHash::of(invitation.as_bytes());
@@ -41,17 +41,15 @@ impl AdminHandler {
             principal: principal.clone(),
             expires_at,
         });
-        let outcome = self.leader.submit(by, command).await.map_err(|e| status(&e))?;
-        let alone =
-            |event: &Event| matches!(event, Event::InvitationIssued { confirmed: true, .. });
+        match caller {
+            Some(caller) => self.submit_change(&caller, command, String::new()).await?,
+            None => self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?,
+        };
         Ok(v1::InviteReply {
             invitation,
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             name: invitation_name(&hash),
             expires_at_micros: expires_at.0,
-            // Inviting a privileged or existing user needs a second administrator.
-            confirmed: outcome.events.iter().any(alone)
-                || !self.leader.state().takes_two(&principal),
         })
     }
 
@@ -90,9 +88,6 @@ impl AdminHandler {
                 "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
             ))
         })?;
-        state
-            .login_stands(&principal, log_time)
-            .map_err(|e| Status::permission_denied(e.to_string()))?;
         self.session(&principal, ends)
     }
 

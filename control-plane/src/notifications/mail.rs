@@ -54,7 +54,7 @@ impl MailTarget {
         self.to.iter().filter_map(address).collect()
     }
 
-    /// Checks the settings, and returns the recipients.
+    /// Checks the settings, and returns the recipients and the server.
     pub(super) fn validate(&self, url: &Url) -> Result<String, String> {
         let has_password = !self.password.is_empty();
         let problems = [
@@ -84,7 +84,8 @@ impl MailTarget {
             .filter(|it| *it != REQUESTER)
             .chain([&self.from])
             .try_for_each(|address| mailbox(&address.replace(REQUESTER, "requester")).map(drop))?;
-        Ok(self.to.join(", "))
+        let security = if self.plaintext { " without TLS" } else { "" };
+        Ok(format!("{} via {}{security}", self.to.join(", "), url.host_str().unwrap_or_default()))
     }
 
     fn compose(&self, message: &Notification, link: Option<&str>) -> Result<Message, String> {

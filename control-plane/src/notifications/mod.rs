@@ -71,6 +71,7 @@ impl Notifier {
     ) -> Result<String, String> {
         let state = self.leader.state();
         let known = state.channel(name).map(|cursor| &cursor.channel.sealed_target);
+        let known = known.into_iter().chain(state.proposed_secrets());
         let sealed = self.keys.get().stored_values.reseal(&purpose(name), target, known);
         sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
     }

@@ -86,13 +86,11 @@ pub static OPERATIONS: &[Operation] = &[
         route("DELETE", "/principals/{principal}/tokens", "revoke_all_tokens", "Revoke all tokens of a principal.")
             .fills("end_tokens"),
         route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").fills("revoke_token"),
-        route("POST", "/invitations/{invitation}/confirm", "confirm_invitation", "Confirm another administrator's invitation.")
-            .fills("confirm_invitation"),
+        route("POST", "/cluster/two-administrators/options", "set_rule_options", "Change the open groups or step-up. For `admins`.")
+            .fills("set_rule_options"),
         route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").fills("review_access"),
         route("PUT", "/environments/{name}", "set_environment", "Add or replace an environment. For `admins`.")
             .fills("add_environment.environment"),
-        route("POST", "/login-changes/{change}/confirm", "confirm_logins", "Confirm another administrator's change of login methods.")
-            .fills("confirm_logins"),
         route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").fills("add_database.database"),
         route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").fills("remove_database"),
         route("PUT", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "set_column_tag", "Tag a column. For `admins` and `dba`.")
@@ -184,9 +182,6 @@ pub static OPERATIONS: &[Operation] = &[
     admin("ChangeTrust", Token, ADMINS).http(&[
         route("POST", "/trusts", "add_trust", "Add a provider, a mapping, an account link, a SCIM token or a workload rule.")
             .fills("add"),
-        route("POST", "/trusts/proposals/{number}/confirm", "confirm_trust", "Confirm another administrator's proposal.")
-            .fills("confirm"),
-        route("POST", "/trusts/proposals/{number}/reject", "reject_trust", "Reject a proposal.").fills("reject"),
         route("DELETE", "/trusts/providers/{name}", "remove_provider", "Remove an identity provider.").fills("remove_provider"),
         route("DELETE", "/trusts/providers/{name}/scim-token", "remove_scim_token", "Revoke a provider's SCIM token.")
             .fills("remove_scim_token"),

@@ -156,8 +156,7 @@ mod tests {
         assert!(!sealed.0.windows(8).any(|bytes| bytes == [8; 8] || bytes == [9; 8]));
         let passwords = |vault: &PasswordSealer, principal: &str, salt, keys: &SealedKeys| {
             let (set_at, keys) = (Timestamp(1), keys.clone());
-            let password =
-                ServicePassword { number: 1, set_at, keys, environments: None, by: None };
+            let password = ServicePassword { number: 1, set_at, keys, environments: None };
             let all = ServicePasswords { salt, last: 1, list: vec![password] };
             let prod = "prod".parse().expect("an id");
             vault.passwords(&principal.parse().expect("an id"), &all, &prod).keys

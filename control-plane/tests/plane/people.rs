@@ -97,17 +97,30 @@ async fn a_policy_that_does_not_compile_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_says_whether_another_administrator_has_to_stand_for_it() {
+async fn an_invitation_is_issued_once_to_its_author_after_the_approval() {
     let world = World::new().await;
     world.add("user:dana", &["developers"], "").await;
-    world.add("user:ben", &["dba"], "").await;
-    world.person("user:first", &["admins"], "").await;
-    world.person("user:eve", &["admins"], "").await;
-    for (who, confirmed) in [("user:dana", true), ("user:ben", false)] {
-        let request = v1::InviteRequest { principal: who.to_owned(), valid_ms: 0 };
-        let invited = world.admin().invite(request).await.expect("invited").into_inner();
-        assert_eq!(invited.confirmed, confirmed, "{who}");
-    }
+    let mut bob = world.person("user:bob", &["admins"], "").await;
+    let mut ada = world.person("user:ada", &["admins"], "").await;
+    let request = || v1::InviteRequest { principal: "user:dana".into(), valid_ms: 0 };
+    let waiting = ada.invite(request()).await.expect_err("not approved");
+    submit(&mut bob, approve(&waiting)).await.expect("approved");
+    bob.invite(request()).await.expect_err("not the author");
+    ada.invite(request()).await.expect("issued");
+    ada.invite(request()).await.expect_err("already issued");
+}
+
+fn request_id(waiting: &tonic::Status) -> String {
+    let id = waiting.metadata().get(writ_proto::approvals::APPROVAL_KEY).expect("a request");
+    id.to_str().expect("ASCII").to_owned()
+}
+
+pub(crate) fn approve(waiting: &tonic::Status) -> Command {
+    Command::VoteApproval(v1::VoteApproval {
+        id: request_id(waiting),
+        approve: true,
+        ..Default::default()
+    })
 }
 
 fn a_ca() -> String {
@@ -123,7 +136,7 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
     world.shop().await;
     let mut edge = world.edge("edge-1").await;
     let mut audrey = world.person("user:audrey", &["auditors"], "").await;
-    world.person("user:first", &["admins"], "").await;
+    let mut bob = world.person("user:bob", &["admins"], "").await;
     let mut ada = world.person("user:ada", &["admins"], "").await;
     let ca_pem = a_ca();
     let certificates =
@@ -136,28 +149,21 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
         logins: Some(v1::Logins { certificates: Some(certificates), oauth: None }),
     };
     let add = Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) });
-    let said = submit(&mut ada, add).await.expect("accepted");
+    let waiting = submit(&mut ada, add).await.expect_err("not approved");
     let trusted = |config: &writ_model::config::EdgeConfig| {
         let logins = config.environment.as_ref().map(|environment| environment.logins.clone());
         logins.unwrap_or_default().certificates.map(|certificates| certificates.ca_pem)
     };
-    let is_new = |config: &writ_model::config::EdgeConfig| {
-        config.environment.as_ref().is_some_and(|e| e.staleness_max.0 == 30_000)
+    let digest = String::from(writ_control_core::EventHash::of(ca_pem.as_bytes()));
+    let sees_the_ca = async |client: &mut Admin| {
+        let shown =
+            client.show_approval(v1::ShowApprovalRequest { id: request_id(&waiting) }).await;
+        format!("{:?}", shown.expect("shown")).contains(&digest)
     };
-    let held = edge.until(is_new).await;
-    assert_eq!(trusted(&held), None, "the other rules hold at once");
-    let listed = async |client: &mut Admin| {
-        client.list_environments(v1::Empty {}).await.expect("listed").into_inner().waiting
-    };
-    let waiting = listed(&mut world.admin()).await.pop().expect("one waits");
-    assert_eq!((waiting.change.as_str(), waiting.by.as_str()), (said.waiting.as_str(), "user:ada"));
-    let shown = waiting.logins.expect("how it will be").certificates.expect("certificates");
-    assert_eq!(shown.ca_pem, ca_pem, "the second one sees what it is");
-    assert_eq!(listed(&mut audrey).await, []);
-    let confirm = || Command::ConfirmLogins(v1::ConfirmLogins { change: said.waiting.clone() });
-    let refused = submit(&mut ada, confirm()).await.expect_err("herself");
+    assert!(sees_the_ca(&mut bob).await && !sees_the_ca(&mut audrey).await);
+    let refused = submit(&mut ada, approve(&waiting)).await.expect_err("herself");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-    world.run(confirm()).await;
+    submit(&mut bob, approve(&waiting)).await.expect("approved");
     edge.until(|config| trusted(config).as_deref() == Some(ca_pem.as_str())).await;
 }
 

@@ -4,10 +4,10 @@ use tonic::Code;
 use writ_node::idempotent_retry::REQUEST_HEADER;
 use writ_node::key_proof::ProofPurpose;
 use writ_node::token::{TokenError, TokenVerifier};
-use writ_proto::approvals::APPROVAL_KEY;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use crate::people::approve;
 use crate::world::*;
 
 async fn issue(
@@ -104,7 +104,8 @@ async fn an_answer_stands_for_its_own_request_alone() {
 async fn an_answer_that_comes_again_brings_nothing_back() {
     let world = World::new().await;
     world.add("service:batch", &[], "").await;
-    world.person("user:first", &["admins"], "").await;
+    world.add("user:first", &["admins"], "").await;
+    let first = world.token_of("user:first").await;
     world.add("user:ada", &["admins"], "").await;
     let adas_token = world.token_of("user:ada").await;
     let mut ada = world.with_token(&adas_token);
@@ -114,20 +115,7 @@ async fn an_answer_that_comes_again_brings_nothing_back() {
             .issue_token(token_for("service:batch", "edge/prod"))
             .await
             .expect_err("it waits");
-        let id = waiting
-            .metadata()
-            .get(APPROVAL_KEY)
-            .expect("an id")
-            .to_str()
-            .expect("ascii")
-            .to_owned();
-        world
-            .run(Command::VoteApproval(v1::VoteApproval {
-                id,
-                approve: true,
-                ..Default::default()
-            }))
-            .await;
+        submit(&mut world.with_token(&first), approve(&waiting)).await.expect("approved");
     };
     let mut ask = async |name: &str| {
         let mut request = tonic::Request::new(token_for("service:batch", "edge/prod"));
@@ -144,7 +132,10 @@ async fn an_answer_that_comes_again_brings_nothing_back() {
     assert_eq!(ask("first").await, Err(Code::FailedPrecondition), "its token has ended");
     ask("third").await.expect("control: she may have a new one");
     let groups = v1::SetGroups { id: "user:ada".into(), groups: vec!["developers".into()] };
-    world.run(Command::SetGroups(groups)).await;
+    let waiting = submit(&mut world.with_token(&adas_token), Command::SetGroups(groups))
+        .await
+        .expect_err("it waits");
+    submit(&mut world.with_token(&first), approve(&waiting)).await.expect("approved");
     assert_eq!(ask("third").await, Err(Code::PermissionDenied), "she is no administrator now");
 }
 

@@ -131,6 +131,7 @@ async fn show(
         value["votes"] = value["votes"].as_array().into_iter().flatten().map(vote_line).collect();
         join(&mut value, "columns");
         join(&mut value, "votes");
+        join(&mut value, "credential_holders");
         value["sessions"] =
             value["sessions"].as_array().into_iter().flatten().map(session_line).collect();
         join(&mut value, "sessions");
@@ -162,7 +163,9 @@ async fn show(
 
 /// Returns the parts of a configuration change, as pairs of a title and a text.
 fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str, String)> {
-    let mut lines = vec![("Needs approval", change.actions.join("\n"))];
+    let mut lines = vec![("Changes", change.actions.join("\n"))];
+    let objects = change.values.chunk_by(|a, b| a.object == b.object).map(value_lines);
+    lines.push(("Values", objects.collect::<Vec<_>>().join("\n")));
     if change.policies.is_some() {
         let id = request["id"].as_str().unwrap_or_default();
         let plan = format!(
@@ -174,13 +177,35 @@ fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str
     lines
 }
 
+/// Shows the changed settings of one object as a diff.
+fn value_lines(values: &[v1::ChangedValue]) -> String {
+    let sides =
+        values.iter().flat_map(|it| [('-', &it.setting, &it.old), ('+', &it.setting, &it.new)]);
+    let lines = sides
+        .filter(|(.., value)| !value.is_empty())
+        .map(|(sign, setting, value)| format!("  {sign} {setting}: {value}"));
+    values
+        .first()
+        .map(|it| it.object.clone())
+        .into_iter()
+        .chain(lines)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn change_json(change: &v1::ConfigChange) -> Value {
+    let value = |it: &v1::ChangedValue| json!({ "object": it.object, "setting": it.setting, "old": it.old, "new": it.new });
+    json!({ "actions": change.actions, "values": change.values.iter().map(value).collect::<Value>(), "diff": change.diff, "plan": change.plan })
+}
+
 /// The fields of a request that precede its impact report, as titles and keys.
-const FIRST_FIELDS: [(&str, &str); 15] = [
+const FIRST_FIELDS: [(&str, &str); 16] = [
     ("Request", "id"),
     ("Summary", "summary"),
     ("Status", "status"),
     ("Why it ended", "ended_reason"),
     ("Who", "who"),
+    ("Credentials", "credential_holders"),
     ("Purpose", "purpose"),
     ("From", "from"),
     ("Database", "database"),
@@ -306,8 +331,11 @@ fn outcome(approval: &v1::Approval) -> String {
                 text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
             }
         }
+        v1::ApprovalStatus::Used if approval.config().is_some() => {
+            text = format!("{} is approved, and the change was made", approval.id)
+        }
         v1::ApprovalStatus::Granted if approval.config().is_some() => {
-            text.push_str("; its author can now run the command again")
+            text.push_str("; its author can now run the command again to get the secret")
         }
         v1::ApprovalStatus::Granted if covered > 1 => {
             text.push_str(&format!(" for {covered} sessions, once each"));
@@ -420,7 +448,8 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "template": request.template.as_ref().map(templates::terms),
         "access": request.access.as_ref().map(access::terms),
         "access_ends_at": moment(approval.access_ends_at_micros),
-        "change": request.config.as_ref().map(|it| json!({ "actions": it.actions, "diff": it.diff, "plan": it.plan })),
+        "change": request.config.as_ref().map(change_json),
+        "credential_holders": approval.credential_holders,
     });
     let mut value = json!({
         "id": approval.id,

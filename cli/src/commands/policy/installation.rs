@@ -26,7 +26,7 @@ pub(super) fn unread(error: impl std::fmt::Display) -> Failure {
 pub(super) async fn identities(
     admin: &mut AdminClient,
 ) -> Result<(PrincipalMap, BTreeSet<String>)> {
-    let v1::ListIdentitiesReply { principals, groups } =
+    let v1::ListIdentitiesReply { principals, groups, withheld: _ } =
         admin.list_identities(v1::Empty {}).await?.into_inner();
     let groups =
         groups.into_iter().chain(principals.iter().flat_map(|it| it.groups.clone())).collect();

@@ -189,7 +189,7 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
             span.summary { (Untrusted(&approval.summary)) }
             @let statement = writ_model::approval::settings_last(&request.statement_text);
             @let preview = if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
-            code { (Excerpt(preview, 120)) }
+            @if request.config.is_none() { code { (Excerpt(preview, 120)) } }
             span.meta {
                 span.state {
                     @if approval.awaits_review() { span.badge.bad { "Needs review" } }

@@ -183,6 +183,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             @if request.config.is_none() {
                 (text_fact(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
             }
+            (text_fact("Requester's credentials", &approval.credential_holders.join("; ")))
             @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::moment(approval.access_ends_at_micros))) }
             @if request.access.as_ref().is_some_and(|it| it.emergency) {
                 (fact("Activity", &html! { a href=(crate::view::link("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
@@ -238,8 +239,17 @@ fn config_change(id: &str, change: &v1::ConfigChange) -> Markup {
         _ => "",
     };
     html! {
-        h3 { "Needs approval" }
+        h3 { "Changes" }
         @for action in &change.actions { p { code { (Untrusted(action)) } } }
+        @for values in change.values.chunk_by(|a, b| a.object == b.object) {
+            pre.sql.diff {
+                @if let Some(first) = values.first() { code { strong { (Untrusted(&first.object)) } } }
+                @for it in values {
+                    @if !it.old.is_empty() { code.bad { "- " (Untrusted(&it.setting)) ": " (Untrusted(&it.old)) } }
+                    @if !it.new.is_empty() { code.good { "+ " (Untrusted(&it.setting)) ": " (Untrusted(&it.new)) } }
+                }
+            }
+        }
         @if change.policies.is_some() {
             h3 { "Policy change" }
             pre.sql.diff { @for line in change.diff.lines() { code class=(tone(line)) { (Untrusted(line)) } } }
@@ -304,7 +314,10 @@ fn vote_form(
             @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
             @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
             @else if request.deployment().is_some() { "The command starts once the request is approved. You can end it at any time." }
-            @else if request.config.is_some() { "The change needs " (counted(request.quorum.into(), "approval")) ". Its author then has a day to make it." }
+            @else if let Some(change) = &request.config {
+                "The change needs " (counted(request.quorum.into(), "approval"))
+                @if change.applies_on_approval { ", and then takes effect at once." } @else { ". Its author then has a day to get the secret." }
+            }
             @else if request.template.is_some() { "Matching statements then run without a hold." }
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
@@ -415,7 +428,7 @@ fn config_verdict(
             "To withdraw the request, run `writ approvals revoke`.",
         ),
         ApprovalStatus::Granted => {
-            (Tone::Good, "Approved.", "Its author can now run the command again.")
+            (Tone::Good, "Approved.", "Its author can now run the command again to get the secret.")
         }
         ApprovalStatus::Used => (Tone::Good, "Approved.", "The change was made."),
         ApprovalStatus::Denied => (Tone::Bad, "Denied.", "Nothing was changed."),

@@ -13,7 +13,7 @@ use crate::view::{self, Page, Tone, badge, counted, live, time};
 
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
-const CHANGES: [(&str, &str, &str); 18] = [
+const CHANGES: [(&str, &str, &str); 20] = [
     ("policies_applied", "Policies applied", ""),
     ("environment_set", "Environment saved", "/environment/name"),
     ("database_set", "Database saved", "/database/name"),
@@ -31,6 +31,8 @@ const CHANGES: [(&str, &str, &str); 18] = [
     ("node_enrolled", "Node enrolled", "/name"),
     ("node_removed", "Node removed", "/name"),
     ("edge_drained", "Edge drained", "/name"),
+    ("two_administrator_rule_set", "Two-administrator rule set", ""),
+    ("two_administrator_options_set", "Open groups or step-up changed", ""),
     ("keys_rotated", "Keys rotated", ""),
 ];
 
@@ -106,6 +108,11 @@ fn nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
 
 async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
     let status = user.client().cluster_status(v1::Empty {}).await?.into_inner();
+    let open_groups = status
+        .rule_options
+        .and_then(|it| it.open_groups)
+        .map(|it| it.names.join(", "))
+        .filter(|it| !it.is_empty());
     let rows = html! {
         @for member in &status.members {
             tr {
@@ -127,7 +134,8 @@ async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
         (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
         p {
             "Two-administrator rule: "
-            @if status.two_administrators { (badge(Tone::Good, "On")) } @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
+            @if status.two_administrators { (badge(Tone::Good, "On")) " Open groups: " (open_groups.unwrap_or("none".to_owned())) "." }
+            @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
         }
         p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.last_event_in_lake)) "." }
     })

@@ -78,10 +78,15 @@ pub(super) fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
 }
 
 /// Returns the terms of a request that administrators approve.
-pub(super) fn administrators_terms(quorum: u32) -> Result<HoldTerms, Refusal> {
+pub(super) fn administrators_terms(
+    state: &ControlState,
+    author: &PrincipalId,
+) -> Result<HoldTerms, Refusal> {
     Ok(HoldTerms {
         approvers: vec![name(crate::GROUP_ADMINS)?],
-        quorum,
+        // Any administrator may be behind an author that is not a person.
+        quorum: if state.is_person(author) { 1 } else { 2 },
+        step_up: state.rule_options.step_up,
         expires: APPROVAL_EXPIRES_MAX,
         ..HoldTerms::default()
     })

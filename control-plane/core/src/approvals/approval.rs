@@ -255,6 +255,9 @@ pub struct Approval {
     /// The run of a deployment that has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<DeploymentRun>>,
+    /// The first event and the epoch of a configuration change that was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<(writ_model::EventSeq, Epoch)>,
 }
 
 impl Approval {

@@ -1,30 +1,35 @@
 //! Configuration changes that need a second administrator (C7).
 //!
-//! Such a command is refused until a request for it is approved. Its author then runs it again, once. The
-//! command is thus always decided on the current state, and a secret in it never waits in the log.
+//! The last vote decides the command again, in its author's name, and applies it if it has the effects that the request
+//! shows. A command that issues a secret is instead run again by its author, so that nobody else receives the secret.
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::PolicyFile;
-use writ_model::{ApprovalId, BindingDigest, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
 use super::access::{NO_EDGE, administrators_terms, name, statementless_request};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::has_room;
-use super::loosening;
 use super::summary::list_first;
 use super::validation::check_request;
+use crate::command::{Command, Submission};
 use crate::decide::CommandContext;
-use crate::event::{ActorName, Event, EventHash};
+use crate::decide::decide_part;
+use crate::event::{ActorName, Event};
+use crate::gate::{self, UnapprovedChange};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The rule that such requests name.
 const RULE: &str = "two-administrators";
 
+/// The length to which the reason is cut. The request has the actions in full.
+const REASON_CHARS_MAX: usize = 1_000;
+
 /// A configuration change, as its approvers see it. This is part of the log format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigChange {
-    /// The effects that need approval, such as "add user:dana to dba".
+    /// The effects, such as "add user:dana to dba".
     pub actions: Vec<String>,
     /// The proposed policy set, if the change replaces the one in force.
     pub policies: Option<Vec<PolicyFile>>,
@@ -32,15 +37,28 @@ pub struct ConfigChange {
     pub diff: String,
     /// The output of `writ policy plan`. The requester supplies it, and nothing verifies it.
     pub plan: String,
+    /// The command. Requests of earlier versions have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proposal: Option<Proposal>,
 }
 
-/// A change that was refused for lack of an approval.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnapprovedChange {
-    /// The change, still without a diff and a plan.
-    pub change: ConfigChange,
-    /// The digest of its author and its effects.
-    pub digest: BindingDigest,
+/// The command that a request proposes. This is part of the log format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The command and its old and new values. They are encrypted, because auditors read the log.
+    pub sealed: String,
+    /// True if the author must collect a secret after the approval.
+    pub issues_secret: bool,
+    /// The encrypted settings in the command. A repeated command reuses them, and so finds this request.
+    pub sealed_settings: Vec<String>,
+}
+
+impl ConfigChange {
+    /// Returns true if the last vote makes the change.
+    #[must_use]
+    pub fn applies_on_approval(&self) -> bool {
+        self.proposal.as_ref().is_some_and(|it| !it.issues_secret)
+    }
 }
 
 impl ControlState {
@@ -51,6 +69,12 @@ impl ControlState {
             .find(|it| it.request.binding_digest == digest && it.status == ApprovalStatus::Pending)
     }
 
+    /// Iterates over the encrypted settings of all open requests.
+    pub fn proposed_secrets(&self) -> impl Iterator<Item = &String> {
+        let changes = self.open_changes(self.log.at).flat_map(|it| &it.request.config);
+        changes.flat_map(|it| &it.proposal).flat_map(|it| &it.sealed_settings)
+    }
+
     fn open_changes(&self, at: Timestamp) -> impl Iterator<Item = &Approval> {
         self.approvals.values().filter(move |it| {
             it.request.config.is_some() && it.status.can_expire() && at < it.expires_at
@@ -58,38 +82,51 @@ impl ControlState {
     }
 }
 
-/// Returns the change that `events` make, if it needs a second administrator.
-#[must_use]
-pub fn needing_approval(
+/// Checks that `command` still makes the change that `voted` approves. After the last vote, returns the change's events.
+pub(crate) fn apply(
     state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
-    events: &[Event],
-) -> Option<UnapprovedChange> {
-    let ActorName::Principal(author) = actor else { return None };
-    if events.is_empty() || !state.has_two_administrators(author, at) {
-        return None;
+    at: Timestamp,
+    voted: &[Event],
+    command: &Command,
+) -> Result<Vec<Event>, Refusal> {
+    let approval = voted.iter().find_map(|it| state.approvals.get(it.approval()?));
+    let found = approval.and_then(|it| Some((it, it.request.config.as_ref()?)));
+    let (Approval { id, request, requested_at, .. }, change) = found
+        .ok_or_else(|| Refusal::Invalid("the vote is not on a configuration change".to_owned()))?;
+    let outdated = |why: String| {
+        Refusal::Conflict(format!(
+            "{id} can no longer be approved, and nothing was applied: {why}; deny it, and ask its author for a new request"
+        ))
+    };
+    // The lifetime of a secret was measured from the request.
+    let at = if change.applies_on_approval() { at } else { *requested_at };
+    let submission = Submission {
+        actor: ActorName::Principal(request.principal.clone()),
+        at,
+        command: command.clone(),
+    };
+    // The policy was compiled when it was requested.
+    let events =
+        decide_part(state, &submission, &|_| Ok(())).map_err(|it| outdated(it.to_string()))?;
+    let needed = gate::describe(state, &submission, &events)?;
+    if needed.digest != request.binding_digest {
+        return Err(outdated("its objects have changed since it was requested".to_owned()));
     }
-    let effects = Some(loosening::of(state, at, events)).filter(|it| !it.is_empty())?;
-    let digest =
-        BindingDigest(EventHash::of(serde_json::json!([author, effects]).to_string().as_bytes()).0);
-    let policies = events.iter().rev().find_map(|event| match event {
-        Event::PoliciesApplied { files } => Some(files.clone()),
-        _ => None,
-    });
-    let actions = effects.into_iter().map(|it| it.action).collect();
-    Some(UnapprovedChange {
-        change: ConfigChange { actions, policies, ..ConfigChange::default() },
-        digest,
+    let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
+    Ok(if is_granted && change.applies_on_approval() {
+        used(state, at, (id, &needed), events)
+    } else {
+        Vec::new()
     })
 }
 
-/// Returns `events`, with the use of their approval if they need one. Fails if they have none.
-pub(crate) fn admit(
+/// Returns `events` with the use of the granted request for `needed`. Fails if there is none.
+pub(crate) fn collect(
     state: &ControlState,
-    (actor, at): CommandContext<'_>,
+    at: Timestamp,
+    needed: UnapprovedChange,
     events: Vec<Event>,
 ) -> Result<Vec<Event>, Refusal> {
-    let Some(needed) = needing_approval(state, (actor, at), &events) else { return Ok(events) };
     let covers = |it: &&Approval| {
         it.request.binding_digest == needed.digest
             && it.status == ApprovalStatus::Granted
@@ -98,6 +135,15 @@ pub(crate) fn admit(
     let Some(Approval { id, .. }) = state.open_changes(at).find(covers) else {
         return Err(Refusal::NeedsApproval(Box::new(needed)));
     };
+    Ok(used(state, at, (id, &needed), events))
+}
+
+fn used(
+    state: &ControlState,
+    at: Timestamp,
+    (id, needed): (&ApprovalId, &UnapprovedChange),
+    events: Vec<Event>,
+) -> Vec<Event> {
     let used = Event::ApprovalUsed {
         id: id.clone(),
         binding_digest: needed.digest,
@@ -114,15 +160,15 @@ pub(crate) fn admit(
         id: it.id.clone(),
         reason: format!("{id} changed the policy first"),
     });
-    Ok([used].into_iter().chain(cancelled).chain(events).collect())
+    [used].into_iter().chain(cancelled).chain(events).collect()
 }
 
-/// Decides a request for a change that [`admit`] has just refused to the same actor.
+/// Decides a request for a change that the gate has just refused to the same actor.
 pub(super) fn request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     id: &ApprovalId,
-    UnapprovedChange { change, digest }: &UnapprovedChange,
+    UnapprovedChange { change, digest, step_up, values: _ }: &UnapprovedChange,
 ) -> Result<Vec<Event>, Refusal> {
     let ActorName::Principal(author) = actor else {
         return Err(Refusal::Invalid("only a principal can request a change".to_owned()));
@@ -133,9 +179,9 @@ pub(super) fn request(
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
-    let terms = administrators_terms(quorum(author))?;
+    let terms = writ_model::HoldTerms { step_up: *step_up, ..administrators_terms(state, author)? };
     let request = Box::new(ApprovalRequest {
-        reason: list_first(change.actions.clone(), 1),
+        reason: list_first(change.actions.clone(), 1).chars().take(REASON_CHARS_MAX).collect(),
         config: Some(Box::new(change.clone())),
         ..statementless_request(state, (id, author), (name(RULE)?, terms), *digest)?
     });
@@ -150,9 +196,4 @@ pub(super) fn request(
         involved: Vec::new(),
         expires_at,
     }])
-}
-
-/// Any administrator may be behind a service or an agent, so it never counts as one of the two.
-fn quorum(author: &PrincipalId) -> u32 {
-    if author.kind() == PrincipalKind::User { 1 } else { 2 }
 }

@@ -463,7 +463,9 @@ fn revoke(
     short("the reason", reason)?;
     let approval = find(state, id)?;
     let mut groups = approval.request.approver_groups();
-    groups.extend([GROUP_ADMINS, GROUP_DBA]);
+    let is_change = approval.request.config.is_some();
+    groups.push(GROUP_ADMINS);
+    groups.extend((!is_change).then_some(GROUP_DBA));
     groups.sort_unstable();
     groups.dedup();
     // A requester may revoke their own pre-approval, access or change, because there is no session to cancel it.
@@ -472,7 +474,11 @@ fn revoke(
     if !own {
         needs(state, actor, &groups)?;
     }
-    if approval.status.is_final() || (approval.run.is_some() && !approval.is_deploying()) {
+    let is_applied = is_change && approval.status == ApprovalStatus::Used;
+    if approval.status.is_final()
+        || is_applied
+        || (approval.run.is_some() && !approval.is_deploying())
+    {
         return Err(in_state(approval, approval.status));
     }
     let reason = format!("revoked by {actor}: {reason}");
@@ -514,6 +520,7 @@ fn own<'s>(
 fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
         _ if approval.request.deployment.is_some() => "`writ approvals show` has the details",
+        ApprovalStatus::Used if approval.request.config.is_some() => "the change was made",
         _ if approval.request.config.is_some() => "its author must run the command again",
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {

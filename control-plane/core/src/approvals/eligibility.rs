@@ -85,7 +85,7 @@ pub(super) fn may_vote<'a>(
     if approval
         .votes
         .iter()
-        .any(|v| state.may_be_same_person(&v.approver, id) && state.is_current(v))
+        .any(|v| state.may_be_one_person(&v.approver, id, at) && state.is_current(v))
     {
         return no("they have already voted; another approver is required");
     }
@@ -104,7 +104,7 @@ pub(super) fn may_vote<'a>(
 
 /// Checks that `id` is an eligible approver (C4).
 ///
-/// An approver must be a user in one of the request's groups whose invitation is confirmed. The
+/// An approver must be a person in one of the request's groups. The
 /// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
 fn is_approver(
     state: &ControlState,
@@ -117,6 +117,9 @@ fn is_approver(
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
     let approver = state.actor(id)?;
     match id.kind() {
+        PrincipalKind::User if !state.is_person(id) => {
+            return no("the bootstrap account stands for no person; log in under your own name");
+        }
         PrincipalKind::User => {}
         PrincipalKind::Agent => return no("agents cannot approve"),
         // The person who had the service's token issued could use it to vote twice.
@@ -132,8 +135,7 @@ fn is_approver(
     if !state.is_member(id, &groups) {
         return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
     }
-    state.vouched(id, &groups)?;
-    state.confirmed(id, at)
+    Ok(())
 }
 
 /// Checks that `approver` is not the requester, and cannot be acting as the requester.
@@ -168,20 +170,14 @@ fn is_independent(
     }
     let requesters = || [&request.principal].into_iter().chain(&approval.involved);
     let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
-    if people.any(|other| state.may_be_same_person(id, other)) {
+    if people.any(|other| state.are_namesakes(id, other)) {
         return no(
             "the requester has the same name and may be the same person; ask another approver",
         );
     }
-    if requesters().any(|user| state.alone_vouches_for(id, user)) {
+    if requesters().any(|other| state.may_be_one_person(id, other, at)) {
         return no(
-            "they alone assigned the requester's groups and could be using that account; ask another approver, or have someone else confirm the requester (`writ identities confirm`)",
-        );
-    }
-    // Anyone who issued the requester's token or password may have opened this session.
-    if requesters().any(|program| state.may_be_behind(id, program, at)) {
-        return no(
-            "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
+            "one person has held both their credentials and the requester's, and could be using them; ask another approver",
         );
     }
     Ok(())

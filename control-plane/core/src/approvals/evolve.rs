@@ -35,6 +35,7 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         ended_reason: String::new(),
         confirmed_at: None,
         run: None,
+        applied: None,
     };
     if request.has_statement() {
         approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
@@ -115,6 +116,7 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
         let key = seat.who.idempotency_key.clone();
         approval.seats.begin(edge, &key, *end_is_told);
     }
+    approval.applied = approval.request.config.as_ref().map(|_| (envelope.seq, envelope.epoch));
     if approval.request.config.is_some() || approval.request.deployment.is_some() {
         approval.status = ApprovalStatus::Used;
     }

@@ -11,7 +11,6 @@ pub mod deployments;
 mod eligibility;
 pub mod evolve;
 pub mod join;
-mod loosening;
 mod observe;
 pub mod pre_approval;
 pub mod step_up;
@@ -25,7 +24,7 @@ pub(crate) use decide::decide;
 
 /// A command that acts on approvals.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ApprovalCommand {
     /// Requests an approval. `id` is a fresh id. It is ignored if the idempotency key is already
     /// known, or if the session joins an existing request.
@@ -83,19 +82,22 @@ pub enum ApprovalCommand {
         reason: String,
     },
     /// Requests temporary access. The caller has evaluated policy on it.
+    #[serde(skip)]
     RequestAccess {
         id: ApprovalId,
         request: Box<access::PermittedAccess>,
     },
     /// Acts on the deployment `id`.
+    #[serde(skip)]
     Deployment {
         id: ApprovalId,
         command: deployments::DeploymentCommand,
     },
     /// Requests approval for the change in a [`Refusal::NeedsApproval`](crate::Refusal::NeedsApproval).
+    #[serde(skip)]
     RequestChange {
         id: ApprovalId,
-        change: Box<config_changes::UnapprovedChange>,
+        change: Box<crate::UnapprovedChange>,
     },
     /// Requests observe mode for a service.
     ObserveService {

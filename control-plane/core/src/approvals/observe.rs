@@ -25,7 +25,7 @@ impl ApprovalRequest {
     }
 }
 
-/// Decides a request. It starts at once if there is no other administrator, and otherwise waits for one (C7).
+/// Decides a request. It waits for another administrator while the two-administrator rule is on (C7).
 pub(super) fn request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -33,7 +33,7 @@ pub(super) fn request(
     duration: DurationMs,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let administrator = in_person(state, actor, at)?;
+    let administrator = in_person(state, actor)?;
     if service.kind() != PrincipalKind::Service {
         return Err(Refusal::Invalid(format!(
             "observe mode is only for services, and {service} is not one"
@@ -48,11 +48,21 @@ pub(super) fn request(
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
+    let mut pending =
+        state.approvals.values().filter(|it| it.status.can_expire() && at < it.expires_at);
+    if let Some(open) =
+        pending.find(|it| it.request.is_for_observe_mode() && it.request.principal == *service)
+    {
+        let id = &open.id;
+        return Err(Refusal::Conflict(format!(
+            "{id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {id}`"
+        )));
+    }
     let permitted = PermittedAccess {
         access: RequestedAccess { group: name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
         rule: name(OBSERVE_GROUP)?,
-        terms: administrators_terms(1)?,
+        terms: administrators_terms(state, administrator)?,
         basis: state.access_basis(service),
     };
     let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
@@ -61,7 +71,7 @@ pub(super) fn request(
     let edge = name(NO_EDGE)?;
     has_room(state, (&edge, &request.environment), &state.actor(service)?)?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
-    let at_once = started(id, &request, at).filter(|_| !state.has_another_administrator(actor, at));
+    let at_once = started(id, &request, at).filter(|_| !state.needs_two_administrators(at));
     let (involved, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
     let requested =
         Event::ApprovalRequested { id: id.clone(), edge, request, involved, expires_at };

@@ -1,18 +1,14 @@
-//! Validates an environment's client login methods, and requires a second administrator to enable
-//! or change one.
+//! Validates an environment's client login methods.
 //!
 //! The holder of a trusted client CA's key can log in as anyone, and the OAuth issuer receives
 //! users' logins (C6). The shell has already checked that the certificates parse.
 
-use serde::{Deserialize, Serialize};
+use writ_model::EnvironmentName;
 use writ_model::config::Environment;
 use writ_model::login::{CertificateLogin, LoginOptions, OauthIssuer};
-use writ_model::{DurationMs, EnvironmentName, EventSeq, Timestamp};
 
 use crate::confusable_names;
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
-use crate::identity::administrators;
+use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -20,44 +16,9 @@ use crate::state::ControlState;
 pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
 /// The maximum length of an issuer URL, and of a scope, in bytes.
 pub const ISSUER_BYTES_MAX: usize = 1_024;
-/// How long a proposed change waits for a second administrator.
-pub const LOGINS_WAIT_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
-
-/// A proposed change to an environment's login methods that awaits a second administrator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingLoginChange {
-    /// The event that proposed the change.
-    pub event: EventSeq,
-    /// The administrator who proposed it.
-    pub by: ActorName,
-    /// All of the environment's login methods after the change.
-    pub logins: LoginOptions,
-    /// The deadline for confirming it.
-    pub expires_at: Timestamp,
-}
-
-impl PendingLoginChange {
-    /// Returns the change's name. Every proposal has a different name, so that nobody confirms a
-    /// change that they have not seen.
-    #[must_use]
-    pub fn name(&self, environment: &EnvironmentName) -> String {
-        format!("{environment}@{}", self.event)
-    }
-}
-
-/// Returns the login methods that apply until `new` is confirmed. Removals take effect immediately;
-/// additions and changes do not.
-fn meanwhile(known: Option<&Environment>, new: &LoginOptions) -> LoginOptions {
-    let LoginOptions { certificates, oauth } = known.map(|e| e.logins.clone()).unwrap_or_default();
-    LoginOptions {
-        certificates: certificates.filter(|_| new.certificates.is_some()),
-        oauth: oauth.filter(|_| new.oauth.is_some()),
-    }
-}
 
 pub(crate) fn set_environment(
     state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
     new: &Environment,
 ) -> Result<Vec<Event>, Refusal> {
     check(&new.logins)?;
@@ -70,60 +31,11 @@ pub(crate) fn set_environment(
     let is_older = known.is_some_and(|known| known.protected.is_none());
     let protected = new.protected.or(Some(true).filter(|_| !is_older));
     let protected = writ_model::config::stored_protection(new.name.as_str(), protected);
-    let new = &Environment { protected, ..new.clone() };
-    let waiting = state.logins_waiting.get(&new.name);
-    let closed = meanwhile(known, &new.logins);
-    if closed == new.logins || !state.has_another_administrator(actor, at) {
-        if known == Some(new) && waiting.is_none() {
-            return Ok(Vec::new());
-        }
-        return Ok(vec![Event::EnvironmentSet { environment: new.clone() }]);
-    }
-    // A service's token is held by some person, who could then also confirm the change.
-    administrators::in_person(state, actor, at)?;
-    let environment = Environment { logins: closed, ..new.clone() };
-    let is_same = |w: &PendingLoginChange| w.logins == new.logins && w.expires_at > at;
-    let mut events = Vec::new();
-    if known != Some(&environment) {
-        events.push(Event::EnvironmentSet { environment });
-    } else if waiting.is_some_and(is_same) {
-        return Ok(events);
-    }
-    let (environment, logins) = (new.name.clone(), new.logins.clone());
-    let expires_at = at.plus(LOGINS_WAIT_MAX);
-    events.push(Event::LoginsProposed { environment, logins, expires_at });
-    Ok(events)
-}
-
-/// Confirms a proposed change as the second administrator.
-pub(crate) fn confirm(
-    state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
-    change: &str,
-) -> Result<Vec<Event>, Refusal> {
-    administrators::in_person(state, actor, at)?;
-    let mut all = state.logins_waiting.iter().filter(|(_, waiting)| waiting.expires_at > at);
-    let found = all.find(|(environment, waiting)| waiting.name(environment) == change);
-    let found = found.and_then(|(name, waiting)| Some((state.environments.get(name)?, waiting)));
-    let (environment, waiting) = found.ok_or_else(|| Refusal::NotFound {
-        what: "pending environment change",
-        name: change.to_owned(),
-        list: "writ environments list",
-    })?;
-    let command = format!("writ environments add {}", environment.name);
-    administrators::may_confirm(state, actor, &waiting.by, &command)?;
-    let environment = Environment { logins: waiting.logins.clone(), ..environment.clone() };
-    Ok(vec![Event::EnvironmentSet { environment }])
-}
-
-/// Applies a `LoginsProposed` event.
-pub(crate) fn proposed(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::LoginsProposed { environment, logins, expires_at } = &envelope.event else {
-        return;
-    };
-    let (event, by) = (envelope.seq, envelope.actor.clone());
-    let waiting = PendingLoginChange { event, by, logins: logins.clone(), expires_at: *expires_at };
-    state.logins_waiting.insert(environment.clone(), waiting);
+    let environment = Environment { protected, ..new.clone() };
+    Ok((known != Some(&environment))
+        .then_some(Event::EnvironmentSet { environment })
+        .into_iter()
+        .collect())
 }
 
 fn check(logins: &LoginOptions) -> Result<(), Refusal> {

@@ -23,15 +23,10 @@ pub const DATABASES_MAX: usize = 10_000;
 /// A command that acts on environments or databases. A user may give a database's name as
 /// `ENVIRONMENT/NAME`.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum DatabaseCommand {
     SetEnvironment {
         environment: Environment,
-    },
-    /// Confirms a proposed change of login methods. `change` is the name that
-    /// [`crate::PendingLoginChange::name`] returns.
-    ConfirmLogins {
-        change: String,
     },
     SetDatabase {
         database: Database,
@@ -68,9 +63,8 @@ pub(crate) fn decide(
     match command {
         DatabaseCommand::SetEnvironment { environment } => {
             needs(state, actor, &[GROUP_ADMINS])?;
-            login_methods::set_environment(state, by, environment)
+            login_methods::set_environment(state, environment)
         }
-        DatabaseCommand::ConfirmLogins { change } => login_methods::confirm(state, by, change),
         DatabaseCommand::SetDatabase { database } => {
             needs(state, actor, &[GROUP_ADMINS])?;
             set_database(state, database)
@@ -97,8 +91,6 @@ pub(crate) fn decide(
 
 pub(crate) fn environment_set(state: &mut ControlState, environment: &Environment) {
     state.environments.insert(environment.name.clone(), environment.clone());
-    // The latest setting supersedes any pending proposal.
-    state.logins_waiting.remove(&environment.name);
 }
 
 pub(crate) fn was_set(state: &mut ControlState, database: &Database, key: Option<&DatabaseKey>) {

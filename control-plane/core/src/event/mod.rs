@@ -3,8 +3,10 @@
 //! The names and fields here are the log format. Existing ones never change (C1). A new field needs
 //! `serde(default)`, and every addition must be declared in [`Event::level`].
 
+mod hash;
 mod properties;
 
+pub use hash::EventHash;
 pub(crate) use properties::{approval_events, deployment_events, notification_events};
 
 use std::collections::BTreeSet;
@@ -12,7 +14,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
 use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
@@ -36,7 +37,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 15;
+pub const LEVEL: u32 = 16;
+/// The level that added open groups, and changes that take effect on approval.
+pub(crate) const GATE_LEVEL: u32 = 16;
 /// The level that made the two-administrator rule a stored setting.
 const STORED_RULE_LEVEL: u32 = 15;
 /// The level that added deployments, and the limit in impact reports.
@@ -160,8 +163,7 @@ pub enum Event {
     EnvironmentSet {
         environment: Environment,
     },
-    /// An administrator proposed new login methods. A second administrator's confirmation is logged
-    /// as `EnvironmentSet`.
+    /// An administrator proposed new login methods. Only earlier versions write this.
     LoginsProposed {
         environment: EnvironmentName,
         logins: LoginOptions,
@@ -411,14 +413,15 @@ pub enum Event {
         database: DatabaseName,
         reason: String,
     },
-    /// A user was invited. Only the invitation's SHA-256 is kept. `confirmed` is true if it needs
-    /// no second administrator.
+    /// A user was invited. Only the invitation's SHA-256 is kept. `confirmed` is false if an
+    /// earlier version issued it without the second administrator.
     InvitationIssued {
         hash: EventHash,
         principal: PrincipalId,
         expires_at: Timestamp,
         confirmed: bool,
     },
+    /// Only earlier versions write this.
     InvitationConfirmed {
         hash: EventHash,
     },
@@ -445,12 +448,12 @@ pub enum Event {
         id: String,
         expires_at: Timestamp,
     },
-    /// An administrator proposed a trust, which waits for a second administrator.
+    /// An administrator proposed a trust. Only earlier versions write this.
     TrustProposed {
         trust: Box<Trust>,
         expires_at: Timestamp,
     },
-    /// A trust took effect. `proposal` is the event that proposed it, if it needed confirmation.
+    /// A trust took effect. `proposal` is the event that proposed it in an earlier version.
     TrustAdded {
         trust: Box<Trust>,
         proposal: Option<EventSeq>,
@@ -527,6 +530,14 @@ pub enum Event {
         enabled: bool,
         cause: crate::identity::administrator_rule::RuleChangeCause,
     },
+    TwoAdministratorOptionsSet {
+        options: crate::gate::options::RuleOptions,
+    },
+    /// A user whom SCIM or a link tied to an account logged in, and the provider has the name `name` for that account.
+    LoginNameDiffered {
+        id: PrincipalId,
+        name: PrincipalId,
+    },
     /// A command was refused for lack of permission.
     CommandRefused {
         command: String,
@@ -555,38 +566,4 @@ fn is_none(count: &u64) -> bool {
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
 fn is_first(continued: &bool) -> bool {
     !continued
-}
-
-/// A SHA-256; hexadecimal in the log.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct EventHash(pub [u8; 32]);
-
-impl EventHash {
-    /// The SHA-256 of `bytes`.
-    #[must_use]
-    pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
-    }
-}
-
-impl fmt::Debug for EventHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", hex::encode(self.0))
-    }
-}
-
-impl From<EventHash> for String {
-    fn from(hash: EventHash) -> Self {
-        hex::encode(hash.0)
-    }
-}
-
-impl TryFrom<String> for EventHash {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
-        let mut bytes = [0; 32];
-        hex::decode_to_slice(&text, &mut bytes).map_err(|e| format!("not a SHA-256: {e}"))?;
-        Ok(Self(bytes))
-    }
 }

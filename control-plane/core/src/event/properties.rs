@@ -3,8 +3,8 @@
 use writ_model::ApprovalId;
 
 use super::{
-    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
-    MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, GATE_LEVEL,
+    IMPACT_LEVEL, MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
 };
 use crate::notifications::message::NotificationKind;
 
@@ -117,6 +117,8 @@ impl Event {
             | Self::ControlNodeRemoved { .. }
             | Self::AccessReviewed { .. }
             | Self::TwoAdministratorRuleSet { .. }
+            | Self::TwoAdministratorOptionsSet { .. }
+            | Self::LoginNameDiffered { .. }
             | Self::CommandRefused { .. }
             | federation_events!()
             | notification_events!()
@@ -241,6 +243,8 @@ impl Event {
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
             Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
             Self::TwoAdministratorRuleSet { .. } => STORED_RULE_LEVEL,
+            Self::TwoAdministratorOptionsSet { .. } => GATE_LEVEL,
+            Self::LoginNameDiffered { .. } => GATE_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
@@ -288,6 +292,7 @@ fn request_level(request: &crate::ApprovalRequest) -> u32 {
     let has_terms =
         request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
     let levels = [
+        (request.config.as_ref().is_some_and(|it| it.proposal.is_some()), GATE_LEVEL),
         (request.deployment.is_some() || has_limit, MIGRATION_LEVEL),
         (request.config.is_some(), CONFIG_CHANGE_LEVEL),
         (request.impact.is_some() || has_terms, IMPACT_LEVEL),

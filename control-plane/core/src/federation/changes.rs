@@ -1,12 +1,10 @@
-//! Decides changes to the trusted issuers. An addition needs a second administrator if there is
-//! one, and a removal takes effect at once (C7).
+//! Decides changes to the trusted issuers.
 
-use writ_model::{EventSeq, PrincipalId, PrincipalKind, ProviderName, Timestamp};
+use writ_model::{PrincipalId, PrincipalKind, ProviderName, Timestamp};
 
 use super::memberships::regrant;
 use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
 use super::{ExternalAccount, Federation, not_found};
-use crate::databases::login_methods::LOGINS_WAIT_MAX;
 use crate::decide::{CommandContext, needs};
 use crate::event::Event;
 use crate::identity::{administrators, principals};
@@ -14,48 +12,18 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 use crate::{GROUP_ADMINS, confusable_names};
 
-/// The maximum number of open proposals.
-const PROPOSALS_MAX: usize = 100;
-
 pub(super) fn add(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     trust: &Trust,
 ) -> Result<Vec<Event>, Refusal> {
-    administrators::in_person(state, actor, at)?;
+    administrators::in_person(state, actor)?;
     check(state, trust)?;
     let federation = &state.credentials.federation;
     if federation.has(trust) {
         return Ok(Vec::new());
     }
-    if !state.has_another_administrator(actor, at) {
-        return additions((state, at), trust, None);
-    }
-    if federation.open_proposals(at).any(|proposal| proposal.trust == *trust) {
-        return Ok(Vec::new());
-    }
-    if federation.open_proposals(at).count() >= PROPOSALS_MAX {
-        return Err(Refusal::Conflict(format!(
-            "{PROPOSALS_MAX} changes are waiting for confirmation; confirm or reject some (`writ identity-providers list`)"
-        )));
-    }
-    let expires_at = at.plus(LOGINS_WAIT_MAX);
-    Ok(vec![Event::TrustProposed { trust: Box::new(trust.clone()), expires_at }])
-}
-
-pub(super) fn confirm(
-    state: &ControlState,
-    (actor, at): CommandContext<'_>,
-    event: EventSeq,
-) -> Result<Vec<Event>, Refusal> {
-    administrators::in_person(state, actor, at)?;
-    let found =
-        state.credentials.federation.open_proposals(at).find(|proposal| proposal.event == event);
-    let proposal = found.ok_or_else(|| not_found("pending change", &event))?;
-    administrators::may_confirm(state, actor, &proposal.by, "writ identity-providers")?;
-    // The state may have changed since the proposal.
-    check(state, &proposal.trust)?;
-    additions((state, at), &proposal.trust, Some(event))
+    additions((state, at), trust)
 }
 
 pub(super) fn bootstrap(
@@ -72,7 +40,7 @@ pub(super) fn bootstrap(
     principals::principal(state, admin)?;
     let trust = Trust::Provider { name: name.clone(), settings: settings.clone() };
     check(state, &trust)?;
-    let mut events = additions((state, at), &trust, None)?;
+    let mut events = additions((state, at), &trust)?;
     events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
     Ok(events)
 }
@@ -92,8 +60,12 @@ impl Federation {
                 provider(name).is_some_and(|known| known.directory.token == Some(*hash))
             }
             Trust::Workload { name, rule } => self.workloads.get(name) == Some(rule),
-            Trust::Link { provider: name, subject, user } => provider(name)
-                .is_some_and(|known| self.user(&known.settings.issuer.url, subject) == Some(user)),
+            Trust::Link { provider: name, subject, user } => {
+                self.linked.contains_key(user)
+                    && provider(name).is_some_and(|known| {
+                        self.user(&known.settings.issuer.url, subject) == Some(user)
+                    })
+            }
         }
     }
 }
@@ -157,9 +129,8 @@ fn check_kind(state: &ControlState, id: &PrincipalId, kind: PrincipalKind) -> Re
 fn additions(
     (state, at): (&ControlState, Timestamp),
     trust: &Trust,
-    proposal: Option<EventSeq>,
 ) -> Result<Vec<Event>, Refusal> {
-    let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal }];
+    let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal: None }];
     match trust {
         Trust::Provider { .. } | Trust::ScimToken { .. } => {}
         Trust::Mapping { provider, mapping } => {
@@ -218,10 +189,7 @@ pub(super) fn remove(
             let rule = rule.ok_or_else(|| not_found("workload rule", name))?;
             events.push(Event::TokensEnded { id: rule.service.clone() });
         }
-        TrustRemoval::Proposal { event } => {
-            let found = federation.open_proposals(at).find(|proposal| proposal.event == *event);
-            found.ok_or_else(|| not_found("pending change", event))?;
-        }
+        TrustRemoval::Proposal { event } => return Err(not_found("pending change", event)),
     }
     Ok(events)
 }

@@ -2,39 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp};
+use writ_model::{PrincipalId, ProviderName, Timestamp};
 
 use super::trust::{Trust, TrustRemoval};
-use super::vouching::Vouching;
-use super::{ExternalAccount, Federation, IdentityProvider, TrustProposal, account_key};
+use super::{ExternalAccount, Federation, IdentityProvider, account_key};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash};
 use crate::identity::{administrators, invitation};
 use crate::scim::ScimDirectory;
 use crate::state::ControlState;
 
-/// Applies a `TrustProposed` event.
-pub(crate) fn proposed(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::TrustProposed { trust, expires_at } = &envelope.event else { return };
-    let proposals = &mut state.credentials.federation.proposals;
-    proposals.retain(|proposal| proposal.expires_at > envelope.at);
-    proposals.push(TrustProposal {
-        event: envelope.seq,
-        by: envelope.actor.clone(),
-        trust: Trust::clone(trust),
-        expires_at: *expires_at,
-    });
-}
-
 /// Applies a `TrustAdded` event.
-pub(crate) fn added(
-    state: &mut ControlState,
-    at: Timestamp,
-    trust: &Trust,
-    proposal: Option<EventSeq>,
-) {
+pub(crate) fn added(state: &mut ControlState, at: Timestamp, trust: &Trust) {
     let federation = &mut state.credentials.federation;
-    federation.proposals.retain(|known| Some(known.event) != proposal);
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
             Some(known) => known.settings = settings,
@@ -60,8 +40,8 @@ pub(crate) fn added(
             let issuer = provider.settings.issuer.url.clone();
             // The next login withdraws the groups that a previous account granted.
             let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
-            let (granted, vouching) = (granted.unwrap_or_default(), Vouching::Confirmed);
-            let account = ExternalAccount { issuer, subject, granted, vouching };
+            let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
+            federation.linked.insert(user.clone(), ());
             administrators::remember(state, at, &user, false);
             // C6: a login key would keep working after the provider has disabled the account.
             invitation::shut_out(state, &user);
@@ -74,16 +54,7 @@ pub(crate) fn added(
 pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
     let federation = &mut state.credentials.federation;
     match removal {
-        TrustRemoval::Provider { name } => {
-            federation.providers.remove(name);
-            // These proposals would otherwise apply to a later provider of the same name.
-            federation.proposals.retain(|proposal| match &proposal.trust {
-                Trust::Mapping { provider, .. }
-                | Trust::Link { provider, .. }
-                | Trust::ScimToken { provider, .. } => provider != name,
-                Trust::Provider { .. } | Trust::Workload { .. } => true,
-            });
-        }
+        TrustRemoval::Provider { name } => _ = federation.providers.remove(name),
         TrustRemoval::Mapping { provider, mapping } => {
             if let Some(provider) = federation.providers.get_mut(provider) {
                 provider.mappings.remove(mapping);
@@ -91,9 +62,7 @@ pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
         }
         TrustRemoval::ScimToken { provider } => set_scim_token(federation, provider, None),
         TrustRemoval::Workload { name } => _ = federation.workloads.remove(name),
-        TrustRemoval::Proposal { event } => {
-            federation.proposals.retain(|proposal| proposal.event != *event);
-        }
+        TrustRemoval::Proposal { .. } => {}
     }
 }
 
@@ -111,7 +80,23 @@ pub(crate) fn named(state: &mut ControlState, provider: &ProviderName, id: &Prin
 }
 
 /// Applies an `ExternalAccountSet` event.
-pub(crate) fn account_set(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
+pub(crate) fn account_changed(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::ExternalAccountSet { id, account } = &envelope.event else { return };
+    let is_unapproved = envelope.actor == crate::ActorName::System
+        && state.remembered.rule.as_ref().is_some_and(|it| it.enabled);
+    let old = state.credentials.federation.accounts.get(id);
+    let gained =
+        account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));
+    let gained: Vec<_> =
+        gained.filter(|it| is_unapproved && !state.are_open([&it.group])).cloned().collect();
+    state.credentials.federation.unapproved.update(id, |mappings| {
+        mappings.retain(|it| account.granted.contains(it));
+        mappings.extend(gained);
+    });
+    account_set(state, id, account);
+}
+
+fn account_set(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
     let federation = &mut state.credentials.federation;
     if let Some(old) = federation.accounts.get(id) {
         federation.users.remove(&account_key(&old.issuer, &old.subject));

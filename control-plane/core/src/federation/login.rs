@@ -9,10 +9,11 @@ use writ_model::{
 };
 
 use super::claims::Claims;
-use super::memberships::groups_with;
+use super::memberships::{allowed_by_scim, groups_with};
 use super::trust::WorkloadRule;
 use super::{ExternalAccount, Federation, IdentityProvider};
-use crate::event::Event;
+use crate::event::{Event, GATE_LEVEL};
+use crate::identity::holders::local_part;
 use crate::identity::principals;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -47,12 +48,19 @@ pub(super) fn log_in_user(
         Some(id) => id.clone(),
         None => unclaimed_id(state, (name, provider), claims)?,
     };
-    let mut granted = match provider.granted_mappings(claims) {
+    let mut granted = allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
+    // A guarded membership that only claims have confirmed ends when they no longer do.
+    let unapproved = state.credentials.federation.unapproved.get(&id);
+    granted.retain(|it| {
+        state.are_open([&it.group])
+            || unapproved.is_none_or(|all| !all.contains(it))
+            || !state.needs_two_administrators(at)
+    });
+    match provider.granted_mappings(claims) {
         // Provisioned groups make the claim optional.
-        Err(_) if provider.directory.has_groups_of(&id) => BTreeSet::new(),
-        claimed => claimed?,
-    };
-    granted.extend(provider.provisioned_mappings(&id));
+        Err(_) if provider.directory.has_groups_of(&id) => {}
+        claimed => granted.extend(claimed?),
+    }
     let groups = groups_with(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
         state.actor(&id)?;
@@ -61,9 +69,10 @@ pub(super) fn log_in_user(
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
     let known = state.credentials.federation.accounts.get(&id);
-    let vouching = known.map(|known| known.vouching.clone()).unwrap_or_default();
-    let account =
-        ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted, vouching };
+    let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
+    if known.is_some() {
+        events.extend(check_name((state, at), (name, provider), &id, claims)?);
+    }
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
@@ -75,6 +84,41 @@ pub(super) fn log_in_user(
         authentication: claims.authentication(),
     }));
     Ok(events)
+}
+
+/// Compares a user's name with the provider's, if SCIM or a link chose the user's account.
+///
+/// C7: an administrator can give any name to an account of their own in these ways.
+fn check_name(
+    (state, at): (&ControlState, Timestamp),
+    (name, provider): (&ProviderName, &IdentityProvider),
+    id: &PrincipalId,
+    claims: &Claims,
+) -> Result<Option<Event>, Refusal> {
+    let (holders, is_linked) =
+        (&state.credentials.holders, state.credentials.federation.linked.contains_key(id));
+    let own = provider.user_id(claims).ok();
+    let agrees = own.as_ref().is_some_and(|it| it == id || local_part(it) == id.name());
+    if agrees || holders.login_names.contains_key(id) || (state.has_signed_in(id) && !is_linked) {
+        return Ok(None);
+    }
+    let administrators =
+        state.principals.keys().filter(|it| state.is_member(it, &[crate::GROUP_ADMINS]));
+    let mut suspects = holders.of_scim_tokens().chain(administrators).map(local_part);
+    let mut hides = |own| suspects.any(|it| it == own && it != local_part(id));
+    if !is_linked
+        && state.needs_two_administrators(at)
+        && (!state.are_open(&state.groups_of(id))
+            || own.as_ref().is_none_or(|it| hides(local_part(it))))
+    {
+        let subject = provider.subject(claims)?;
+        return Err(Refusal::Login(format!(
+            "SCIM named your account {id}, but it has another name at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
+        )));
+    }
+    // C8: a login must not fail during a rolling upgrade.
+    let can_record = state.log.level >= GATE_LEVEL || state.log.nodes.is_untouched();
+    Ok(own.filter(|_| can_record).map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
 }
 
 /// Returns the ID for an account that has no user yet.

@@ -29,6 +29,69 @@ pub(super) fn groups_with(
     groups
 }
 
+/// Returns those of the mappings that may apply to a user on the word of SCIM.
+///
+/// C7: an administrator has seen the SCIM token. It can keep a user in a guarded group, but cannot add one.
+pub(crate) fn allowed_by_scim(
+    state: &ControlState,
+    at: Timestamp,
+    id: &PrincipalId,
+    mut mappings: BTreeSet<GroupMapping>,
+) -> BTreeSet<GroupMapping> {
+    let (account, groups) = (state.credentials.federation.accounts.get(id), state.groups_of(id));
+    let is_held = |it: &GroupMapping| {
+        groups.contains(&it.group) && account.is_some_and(|known| known.granted.contains(it))
+    };
+    mappings.retain(|it| {
+        state.are_open([&it.group]) || is_held(it) || !state.needs_two_administrators(at)
+    });
+    mappings
+}
+
+impl ControlState {
+    /// Returns the memberships of enabled users that SCIM asserts, and that are not in effect.
+    #[must_use]
+    pub fn withheld_memberships(&self) -> BTreeSet<(&PrincipalId, &GroupName)> {
+        let providers = self.credentials.federation.providers.values();
+        let mappings = providers.flat_map(|provider| {
+            provider.mappings.iter().map(|it| (provider.directory.members_for(it), &it.group))
+        });
+        let asserted =
+            mappings.flat_map(|(members, group)| members.into_iter().map(move |id| (id, group)));
+        asserted
+            .filter(|(id, group)| {
+                self.principals.get(id).is_some_and(|it| !it.disabled && !it.groups.contains(group))
+            })
+            .collect()
+    }
+
+    /// Returns the mappings that SCIM asserts for `id`, to groups that the user is not in.
+    fn withheld_mappings(&self, id: &PrincipalId) -> BTreeSet<GroupMapping> {
+        let federation = &self.credentials.federation;
+        let (issuer, groups) =
+            (federation.accounts.get(id).map(|it| &it.issuer), self.groups_of(id));
+        let own =
+            federation.providers.values().filter(|it| Some(&it.settings.issuer.url) == issuer);
+        own.flat_map(|it| it.provisioned_mappings(id))
+            .filter(|it| !groups.contains(&it.group))
+            .collect()
+    }
+}
+
+/// Returns the event that ties newly assigned `groups` to SCIM if it asserts them, so that SCIM can end them.
+pub(crate) fn assigned(
+    state: &ControlState,
+    id: &PrincipalId,
+    groups: &BTreeSet<GroupName>,
+) -> Option<Event> {
+    let old = state.credentials.federation.accounts.get(id)?;
+    let mut account = old.clone();
+    account
+        .granted
+        .extend(state.withheld_mappings(id).into_iter().filter(|it| groups.contains(&it.group)));
+    (account != *old).then(|| Event::ExternalAccountSet { id: id.clone(), account })
+}
+
 /// Returns the events that give each user exactly these mappings. Fails if no administrator would
 /// remain.
 pub(crate) fn regrant<'a>(

@@ -10,18 +10,16 @@ pub(crate) mod evolve;
 mod login;
 pub(crate) mod memberships;
 pub mod trust;
-pub mod vouching;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp, WorkloadName};
+use writ_model::{PrincipalId, ProviderName, Timestamp, WorkloadName};
 
 use self::claims::Claims;
 use self::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, WorkloadRule};
-use self::vouching::Vouching;
 use crate::decide::{CommandContext, needs_system};
-use crate::event::{ActorName, Event};
+use crate::event::Event;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::scim::{self, ScimCommand, ScimDirectory};
@@ -29,22 +27,23 @@ use crate::state::ControlState;
 
 /// A command that changes the trusted issuers, or that reports a federated login.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum FederationCommand {
-    /// Adds or replaces a trust. If there is a second administrator, this only proposes it.
+    /// Adds or replaces a trust.
     AddTrust { trust: Box<Trust> },
-    /// Confirms a proposal as the second administrator.
-    ConfirmTrust { proposal: EventSeq },
-    /// Removes a trust or a proposal at once.
+    /// Removes a trust.
     RemoveTrust { removal: TrustRemoval },
     /// Adds the provider from the configuration file to a new cluster.
     BootstrapProvider { name: ProviderName, settings: Box<ProviderSettings>, admin: PrincipalId },
     /// Creates or updates the user with these verified claims. `login` is the id of a new login, or
     /// `None` for a refresh.
+    #[serde(skip)]
     LogInUser { provider: ProviderName, claims: Claims, login: Option<String> },
     /// Records the login of a workload with these verified claims.
+    #[serde(skip)]
     LogInWorkload { rule: WorkloadName, claims: Claims, login: String },
     /// Applies a SCIM request. The token in the request authorizes it.
+    #[serde(skip)]
     Provision { request: ScimCommand },
     /// Revokes all tokens of one login, and ends its sessions. `usable_until` is the expiry of its
     /// refresh token, if the provider would still accept that token.
@@ -73,22 +72,6 @@ pub struct ExternalAccount {
     pub subject: String,
     /// The mappings that applied at the last login or refresh.
     pub granted: BTreeSet<GroupMapping>,
-    /// The parties that have stated that the account belongs to a separate person.
-    #[serde(default, skip_serializing_if = "Vouching::is_provider")]
-    pub vouching: Vouching,
-}
-
-/// A trust that waits for a second administrator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrustProposal {
-    /// The event that proposed it, which is also its name.
-    pub event: EventSeq,
-    /// The administrator who proposed it.
-    pub by: ActorName,
-    /// The proposed trust.
-    pub trust: Trust,
-    /// The deadline for confirming it.
-    pub expires_at: Timestamp,
 }
 
 /// The trusted issuers, and the users' accounts at them.
@@ -102,8 +85,10 @@ pub struct Federation {
     pub accounts: PersistentMap<PrincipalId, ExternalAccount>,
     /// The inverse of `accounts`, keyed by `account_key`.
     users: PersistentMap<String, PrincipalId>,
-    /// The proposals, oldest first. Some may have expired.
-    pub proposals: Vec<TrustProposal>,
+    /// The mappings that each user got without an approval while the two-administrator rule was on.
+    unapproved: PersistentMap<PrincipalId, BTreeSet<GroupMapping>>,
+    /// The users whose accounts an administrator linked.
+    linked: PersistentMap<PrincipalId, ()>,
 }
 
 /// Joins an issuer and a subject. The result is unambiguous, because an issuer has no space.
@@ -128,11 +113,6 @@ impl Federation {
     pub fn provider(&self, name: &ProviderName) -> Result<&IdentityProvider, Refusal> {
         self.providers.get(name).ok_or_else(|| not_found("identity provider", name))
     }
-
-    /// Returns the proposals that can still be confirmed at `at`.
-    pub fn open_proposals(&self, at: Timestamp) -> impl Iterator<Item = &TrustProposal> {
-        self.proposals.iter().filter(move |proposal| proposal.expires_at > at)
-    }
 }
 
 fn not_found(what: &'static str, name: &impl ToString) -> Refusal {
@@ -147,7 +127,6 @@ pub(crate) fn decide(
     let (actor, at) = by;
     match command {
         FederationCommand::AddTrust { trust } => changes::add(state, by, trust),
-        FederationCommand::ConfirmTrust { proposal } => changes::confirm(state, by, *proposal),
         FederationCommand::RemoveTrust { removal } => changes::remove(state, by, removal),
         FederationCommand::BootstrapProvider { name, settings, admin } => {
             needs_system(actor)?;

@@ -34,7 +34,7 @@ pub enum Trust {
     ScimToken { provider: ProviderName, hash: EventHash },
 }
 
-/// Names the trust or the proposal to remove.
+/// Names the trust to remove. Only earlier versions had proposals.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]

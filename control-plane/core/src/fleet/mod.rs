@@ -76,7 +76,7 @@ pub struct NodeDrain {
 
 /// A command that acts on edges or lakes.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum FleetCommand {
     /// Issues a join token. If `replaces` is set, the token is valid only for that node, which may
     /// enrol with a different key.
@@ -88,6 +88,7 @@ pub enum FleetCommand {
         replaces: Option<EdgeId>,
     },
     /// Issues a join token to a verified workload. Only the system may submit this.
+    #[serde(skip)]
     AdmitWorkload {
         hash: EventHash,
         workload: workloads::VerifiedWorkload,
@@ -113,6 +114,7 @@ pub enum FleetCommand {
     },
     /// Reports that the caller holds an epoch which this control plane signed, but which the log
     /// may lack. `known` is the full signed configuration.
+    #[serde(skip)]
     PassEpoch {
         held: HeldConfigVersion,
         known: Option<Box<EdgeConfig>>,
@@ -122,6 +124,7 @@ pub enum FleetCommand {
     GoOnFromCopy,
     /// Reports that a node holds a configuration that the log lacks. `is_declared` is true if an operator has declared a
     /// restore. Only the system may submit this.
+    #[serde(skip)]
     NoteNodeAhead {
         node: EdgeId,
         held: HeldConfigVersion,
@@ -138,6 +141,7 @@ pub enum FleetCommand {
         reason: String,
     },
     /// Ends a session.
+    #[serde(skip)]
     KillSession {
         target: SessionToEnd,
         reason: String,
@@ -163,7 +167,7 @@ pub(crate) fn decide(
     match command {
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
-            crate::identity::administrators::in_person(state, actor, at)?;
+            crate::identity::administrators::in_person(state, actor)?;
             let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
             let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
             let asked = JoinTokenParams { hash, kind, environment, expires_at, replaces };

@@ -1,7 +1,7 @@
 //! The two-administrator rule as a stored setting (C7).
 //!
 //! It turns on when a second person has logged in as an administrator. Nothing that happens to an administrator turns it
-//! off. A log from an earlier version has no setting yet, and its administrators are counted until the setting is stored.
+//! off. A log from an earlier version has no setting yet. The upgrade stores the state that the rule had.
 
 use serde::{Deserialize, Serialize};
 use writ_model::{PrincipalId, PrincipalKind, Timestamp};
@@ -39,14 +39,37 @@ pub struct AdministratorRule {
     pub enabled: bool,
     /// The users who have logged in through an identity provider. SCIM alone does not add a user here.
     signed_in: PersistentMap<PrincipalId, ()>,
+    /// True if an earlier version counted the bootstrap account as the second administrator, and no person has replaced it.
+    relies_on_bootstrap: bool,
+}
+
+impl ControlState {
+    /// Returns true if the two-administrator rule is on.
+    #[must_use]
+    pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
+        self.remembered.rule.as_ref().map_or_else(|| self.inherited_rule(at), |it| it.enabled)
+    }
+
+    /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
+    pub(crate) fn is_person(&self, id: &PrincipalId) -> bool {
+        id.kind() == PrincipalKind::User && (id.name() != BOOTSTRAP_USER || !self.has_two_people())
+    }
+
+    fn has_two_people(&self) -> bool {
+        self.remembered.rule.as_ref().is_some_and(|it| it.enabled && !it.relies_on_bootstrap)
+    }
+
+    /// Returns true if `id` has logged in through an identity provider. An earlier version's log does not tell.
+    pub(crate) fn has_signed_in(&self, id: &PrincipalId) -> bool {
+        let has_account = || self.credentials.federation.accounts.contains_key(id);
+        self.remembered.rule.as_ref().map_or_else(has_account, |it| it.signed_in.contains_key(id))
+    }
 }
 
 /// Returns true for a person who is an administrator and has logged in.
 fn counts(state: &ControlState, id: &PrincipalId) -> bool {
-    let has_signed_in =
-        state.remembered.rule.as_ref().is_some_and(|it| it.signed_in.contains_key(id));
     id.name() != BOOTSTRAP_USER
-        && (has_signed_in || state.credentials.keys.contains_key(id))
+        && (state.has_signed_in(id) || state.credentials.keys.contains_key(id))
         && state.is_member(id, &[GROUP_ADMINS])
 }
 
@@ -55,7 +78,7 @@ fn is_one_of_two(state: &ControlState, id: &PrincipalId) -> bool {
         && state
             .principals
             .keys()
-            .any(|other| counts(state, other) && !state.may_be_same_person(id, other))
+            .any(|other| counts(state, other) && !state.are_namesakes(id, other))
 }
 
 /// Returns the event that stores the setting for the first time, unless it is stored.
@@ -73,7 +96,7 @@ pub(crate) fn set(
     (actor, at): CommandContext<'_>,
     enabled: bool,
 ) -> Result<Vec<Event>, Refusal> {
-    let person = (*actor != ActorName::System).then(|| in_person(state, actor, at)).transpose()?;
+    let person = (*actor != ActorName::System).then(|| in_person(state, actor)).transpose()?;
     if state.needs_two_administrators(at) == enabled {
         return Ok(Vec::new());
     }
@@ -90,7 +113,7 @@ pub(crate) fn turned_on(
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
-    state.remembered.rule.as_ref().filter(|it| !it.enabled)?;
+    state.remembered.rule.as_ref().filter(|_| !state.has_two_people())?;
     let users = events.iter().filter_map(|event| match event {
         Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
         Event::PrincipalGroupsSet { id, groups } => {
@@ -118,12 +141,13 @@ pub(crate) fn turned_on(
 
 /// Applies a `TwoAdministratorRuleSet` event.
 pub(crate) fn was_set(state: &mut ControlState, enabled: bool) {
-    let accounts = &state.credentials.federation.accounts;
-    let first = || AdministratorRule {
-        enabled,
-        signed_in: accounts.keys().map(|id| (id.clone(), ())).collect(),
-    };
-    state.remembered.rule.get_or_insert_with(first).enabled = enabled;
+    let is_inherited = enabled && state.remembered.rule.is_none();
+    let relies_on_bootstrap =
+        is_inherited && !state.principals.keys().any(|id| is_one_of_two(state, id));
+    let accounts =
+        || state.credentials.federation.accounts.keys().map(|id| (id.clone(), ())).collect();
+    let signed_in = state.remembered.rule.take().map_or_else(accounts, |it| it.signed_in);
+    state.remembered.rule = Some(AdministratorRule { enabled, signed_in, relies_on_bootstrap });
 }
 
 /// Applies a `LoggedIn` event.

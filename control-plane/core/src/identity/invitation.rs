@@ -1,20 +1,19 @@
 //! Invitations and login keys (C6).
 //!
 //! An invitation is redeemed once, with a key generated on the user's own machine. That key then
-//! logs the user in. Once there are two administrators, making someone an approver requires two.
+//! logs the user in. While the two-administrator rule is on, every invitation needs approval.
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::TokenKey;
 use writ_model::ids::PrincipalKind;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-use super::credential_issuers::CredentialIssuers;
+use super::holders::CredentialHolders;
 use super::tokens::TokenRegistry;
 use super::{administrators, principals, tokens};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::federation::Federation;
-use crate::federation::vouching;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -39,11 +38,10 @@ pub struct Invitation {
     pub by: ActorName,
     /// The expiry time.
     pub expires_at: Timestamp,
-    /// True if a second person confirmed it, or if it needed no confirmation when it was issued.
+    /// False if an earlier version issued it, and it still lacks that version's confirmation.
     pub confirmed: bool,
-    /// True if a second person explicitly confirmed it.
-    #[serde(default)]
-    pub stood_for: bool,
+    /// True if a second administrator approved it.
+    pub approved: bool,
 }
 
 /// A key that logs a user in from one machine. The private key never leaves that machine.
@@ -53,12 +51,8 @@ pub struct LoginKey {
     pub key: TokenKey,
     /// The hash of the invitation that registered the key.
     pub invitation: EventHash,
-    /// The issuer of that invitation.
-    pub by: ActorName,
     /// The expiry time.
     pub expires_at: Timestamp,
-    /// True if that invitation is confirmed.
-    pub confirmed: bool,
 }
 
 /// The credentials that principals log in with: invitations, login keys, tokens and accounts at
@@ -69,9 +63,8 @@ pub struct CredentialRegistry {
     pub invitations: PersistentMap<EventHash, Invitation>,
     /// Each person's keys, the oldest first.
     pub keys: PersistentMap<PrincipalId, Vec<LoginKey>>,
-    /// The issuers of the credentials of services and agents.
-    #[serde(default)]
-    pub givers: CredentialIssuers,
+    /// The people who have held others' credentials.
+    pub holders: CredentialHolders,
     /// The tokens issued to services and agents.
     #[serde(default)]
     pub tokens: TokenRegistry,
@@ -97,28 +90,6 @@ impl ControlState {
         let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         all.iter().filter(|key| key.expires_at > at).collect()
     }
-
-    /// Returns an error if `id` is in a privileged group but has an unconfirmed invitation.
-    pub fn login_stands(&self, id: &PrincipalId, at: Timestamp) -> Result<(), Refusal> {
-        if self.decides(id) { self.confirmed(id, at) } else { Ok(()) }
-    }
-
-    /// Returns an error if any of the user's login keys came from an unconfirmed invitation. An
-    /// expired unconfirmed key still counts, unless the user has a valid confirmed key.
-    pub(crate) fn confirmed(&self, id: &PrincipalId, at: Timestamp) -> Result<(), Refusal> {
-        let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
-        let is_proven = all.iter().any(|key| key.confirmed && key.expires_at > at);
-        let mut doubtful = all.iter().filter(|key| !key.confirmed);
-        match doubtful.find(|key| key.expires_at > at || !is_proven) {
-            None => Ok(()),
-            Some(key) => Err(unconfirmed(id, &key.by, &key.invitation)),
-        }
-    }
-}
-
-fn unconfirmed(id: &PrincipalId, by: &ActorName, invitation: &EventHash) -> Refusal {
-    let invitation = invitation_name(invitation);
-    Refusal::Unconfirmed { id: id.to_string(), by: by.to_string(), invitation }
 }
 
 pub(crate) fn invite(
@@ -131,7 +102,7 @@ pub(crate) fn invite(
     // The system (the control plane's own host) may invite too. This is the recovery path when no
     // administrator has a key.
     if *actor != ActorName::System {
-        administrators::in_person(state, actor, at)?;
+        administrators::in_person(state, actor)?;
     }
     principals::principal(state, id)?;
     state.actor(id)?;
@@ -149,48 +120,7 @@ pub(crate) fn invite(
             "the limit of {INVITATIONS_MAX} outstanding invitations is reached"
         )));
     }
-    let alone = *actor == ActorName::System || !state.has_another_administrator(actor, at);
-    Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: alone }])
-}
-
-/// Confirms an invitation, before or after it was used. The caller must be an administrator other
-/// than the issuer, or the invited user, logged in with a confirmed key.
-///
-/// If `name` is a principal's ID, confirms that user's account at an identity provider instead.
-pub(crate) fn confirm(
-    state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
-    name: &str,
-) -> Result<Vec<Event>, Refusal> {
-    if let Ok(user) = name.parse() {
-        return vouching::confirm(state, (actor, at), &user);
-    }
-    let CredentialRegistry { invitations, keys, .. } = &state.credentials;
-    let out = invitations.iter().filter(|(_, known)| known.expires_at > at);
-    let out = out.map(|(hash, i)| (hash, &i.principal, &i.by, i.stood_for));
-    let used = keys.iter().flat_map(|(id, keys)| keys.iter().map(move |key| (id, key)));
-    let used = used.map(|(id, key)| (&key.invitation, id, &key.by, key.confirmed));
-    let found = out.chain(used).find(|(hash, ..)| invitation_name(hash) == name);
-    let is_own = |id: &PrincipalId| {
-        *actor == ActorName::Principal(id.clone())
-            && !state.login_keys(id, at).is_empty()
-            && state.confirmed(id, at).is_ok()
-    };
-    if !found.is_some_and(|(_, id, ..)| is_own(id)) {
-        administrators::in_person(state, actor, at)?;
-    }
-    let (hash, _, by, confirmed) = found.ok_or_else(|| Refusal::NotFound {
-        what: "invitation",
-        name: name.to_owned(),
-        list: "writ cluster events",
-    })?;
-    if confirmed {
-        return Ok(Vec::new());
-    }
-    if state.may_be_same_actor(by, actor) {
-        return Err(administrators::needs_someone_else(actor, by));
-    }
-    Ok(vec![Event::InvitationConfirmed { hash: *hash }])
+    Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: true }])
 }
 
 /// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
@@ -215,9 +145,16 @@ pub(crate) fn redeem(
         return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
     state.actor(&known.principal)?;
-    let confirmed = is_confirmed(state, known, at);
-    if !confirmed && state.takes_two(&known.principal) {
-        return Err(unconfirmed(&known.principal, &known.by, &hash));
+    // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
+    let confirmed = known.approved
+        || known.by == ActorName::System
+        || known.by == *actor
+        || !state.needs_two_administrators(at);
+    let user = &known.principal;
+    if !confirmed && (state.ever_logged_in(user) || !state.are_open(&state.groups_of(user))) {
+        return Err(Refusal::Invitation(
+            "needs a second administrator's approval, because the two-administrator rule is now on",
+        ));
     }
     let expires_at = at.plus(LOGIN_KEY_VALID);
     Ok(vec![Event::InvitationUsed {
@@ -226,15 +163,6 @@ pub(crate) fn redeem(
         expires_at,
         confirmed: Some(confirmed),
     }])
-}
-
-/// Returns true if an invitation counts as confirmed at the time it is used.
-///
-/// The issuer may have been the only administrator then, but not now. The issuer must not keep a
-/// way to impersonate the second administrator.
-fn is_confirmed(state: &ControlState, known: &Invitation, at: Timestamp) -> bool {
-    let alone = known.by == ActorName::System || !state.has_another_administrator(&known.by, at);
-    known.stood_for || (known.confirmed && alone)
 }
 
 /// Issues a token for a service or agent that the caller is responsible for. Users get their own
@@ -253,14 +181,14 @@ pub(crate) fn issue_token(
                 "only {id} can get a token for {id}; invite them with `writ identities invite {id}`"
             )));
         }
-        PrincipalKind::Service => drop(administrators::in_person(state, actor, at)?),
+        PrincipalKind::Service => drop(administrators::in_person(state, actor)?),
         PrincipalKind::Agent => {
             // An agent acts in the name of the principal at the end of its chain, however long the
             // chain is.
             let last = chain.last().map(|last| &last.id);
             match last.filter(|last| last.kind() == PrincipalKind::User) {
                 // The chain does not end in a user, so an administrator is responsible.
-                None => drop(administrators::in_person(state, actor, at)?),
+                None => drop(administrators::in_person(state, actor)?),
                 Some(who) if ActorName::Principal(who.clone()) == *actor => {}
                 Some(who) => {
                     let needs = format!(
@@ -296,47 +224,39 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
         return;
     };
+    // The gate admits no other invitation while the rule is on.
+    let approved = *confirmed && state.remembered.rule.as_ref().is_some_and(|it| it.enabled);
     let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
     let (principal, by) = (principal.clone(), envelope.actor.clone());
     let (expires_at, confirmed) = (*expires_at, *confirmed);
-    let known = Invitation { principal, by, expires_at, confirmed, stood_for: false };
+    let known = Invitation { principal, by, expires_at, confirmed, approved };
     invitations.insert(*hash, known);
 }
 
-/// Marks an invitation as confirmed, or its login key if it was already used.
+/// Applies an `InvitationConfirmed` event.
 pub(crate) fn confirmed(state: &mut ControlState, hash: &EventHash) {
-    let CredentialRegistry { invitations, keys, .. } = &mut state.credentials;
-    if let Some(known) = invitations.get_mut(hash) {
-        (known.confirmed, known.stood_for) = (true, true);
+    if let Some(known) = state.credentials.invitations.get_mut(hash) {
+        (known.confirmed, known.approved) = (true, true);
     }
-    let has_it = |(_, own): &(_, &Vec<LoginKey>)| own.iter().any(|k| k.invitation == *hash);
-    let Some(id) = keys.iter().find(has_it).map(|(id, _)| id.clone()) else { return };
-    keys.update(&id, |own| {
-        let used = own.iter_mut().filter(|key| key.invitation == *hash);
-        used.for_each(|key| key.confirmed = true);
-    });
 }
 
 /// Applies an `InvitationUsed` event: replaces the invitation with a login key.
 pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::InvitationUsed { hash, key, expires_at, confirmed } = &envelope.event else {
+    let Event::InvitationUsed { hash, key, expires_at, .. } = &envelope.event else {
         return;
     };
     let at = envelope.at;
-    let Some(known) = state.credentials.invitations.get(hash).cloned() else { return };
-    let Invitation { principal, by, .. } = known;
-    // An unconfirmed key makes the user unconfirmed, so record their status first.
-    administrators::remember(state, at, &principal, false);
-    state.credentials.invitations.remove(hash);
-    let confirmed = confirmed.unwrap_or(known.confirmed);
+    let Some(Invitation { principal, .. }) = state.credentials.invitations.remove(hash) else {
+        return;
+    };
     let (key, expires_at) = (key.clone(), *expires_at);
     state.credentials.keys.update(&principal, |own| {
-        own.retain(|known| known.expires_at > at || !known.confirmed);
+        own.retain(|known| known.expires_at > at);
         if own.len() >= LOGIN_KEYS_MAX {
             own.remove(0);
         }
-        own.push(LoginKey { key, invitation: *hash, by, expires_at, confirmed });
+        own.push(LoginKey { key, invitation: *hash, expires_at });
     });
 }
 

@@ -8,15 +8,15 @@ use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
 use crate::event::{Event, EventHash};
-use crate::federation::vouching;
+use crate::federation::memberships;
 use crate::refusal::Refusal;
 use crate::scim;
 use crate::state::ControlState;
 
 pub mod administrator_rule;
 pub mod administrators;
-pub mod credential_issuers;
 pub mod delegations;
+pub mod holders;
 pub mod invitation;
 pub mod password;
 pub mod principals;
@@ -29,7 +29,7 @@ use review::ReviewedAccount;
 
 /// A command that acts on principals or their credentials.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum IdentityCommand {
     AddPrincipal {
         principal: Principal,
@@ -62,10 +62,6 @@ pub enum IdentityCommand {
         hash: EventHash,
         principal: PrincipalId,
         expires_at: Timestamp,
-    },
-    /// Confirms an invitation, by the name that [`invitation::invitation_name`] returns.
-    ConfirmInvitation {
-        invitation: String,
     },
     UseInvitation {
         hash: EventHash,
@@ -104,7 +100,7 @@ pub(crate) fn decide(
     let (actor, at) = by;
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
-    let in_person = || administrators::in_person(state, actor, at).map(drop);
+    let in_person = || administrators::in_person(state, actor).map(drop);
     let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::are_deciding(
         groups.iter().map(GroupName::as_str),
     ) {
@@ -127,8 +123,7 @@ pub(crate) fn decide(
         IdentityCommand::SetGroups { id, groups } => {
             gives_groups(groups)?;
             let mut events = principals::set_groups(state, at, id, groups)?;
-            let gains = !groups.is_subset(&principals::principal(state, id)?.groups);
-            events.extend(vouching::assigned(state, by, id).filter(|_| gains));
+            events.extend(memberships::assigned(state, id, groups));
             Ok(events)
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
@@ -141,9 +136,6 @@ pub(crate) fn decide(
         }
         IdentityCommand::Invite { hash, principal, expires_at } => {
             invitation::invite(state, by, *hash, principal, *expires_at)
-        }
-        IdentityCommand::ConfirmInvitation { invitation } => {
-            invitation::confirm(state, by, invitation)
         }
         IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
         IdentityCommand::IssueToken { token } => match &token.delegation {

@@ -11,11 +11,10 @@ use writ_model::ids::PrincipalKind;
 use writ_model::password::{PASSWORDS_MAX, SALT_BYTES};
 use writ_model::{EnvironmentName, PrincipalId, Timestamp};
 
-use super::credential_issuers;
 use super::principals::principal;
 use crate::databases::known_environment;
 use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
+use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -85,18 +84,9 @@ pub struct ServicePassword {
     /// all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environments: Option<BTreeSet<EnvironmentName>>,
-    /// The actor that set it. `None` for passwords from before this was recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<ActorName>,
 }
 
 impl ServicePassword {
-    /// Returns true if `person` set the password, and so may know it.
-    #[must_use]
-    pub fn is_by(&self, person: &PrincipalId) -> bool {
-        matches!(&self.by, Some(ActorName::Principal(by)) if by == person)
-    }
-
     /// Returns true if the edges of `environment` receive the password's keys.
     #[must_use]
     pub fn is_for(&self, environment: &EnvironmentName) -> bool {
@@ -114,17 +104,6 @@ pub struct ServicePasswords {
     pub last: u32,
     /// At most [`PASSWORDS_MAX`] per environment. Empty if all were removed.
     pub list: Vec<ServicePassword>,
-}
-
-impl ControlState {
-    /// Returns the service and the number of each password that `person` set, and so may know.
-    #[must_use]
-    pub fn passwords_set_by(&self, person: &PrincipalId) -> Vec<(&PrincipalId, u32)> {
-        let all = self.passwords.iter();
-        let all = all.flat_map(|(id, known)| known.list.iter().map(move |password| (id, password)));
-        let own = all.filter(|(_, password)| password.is_by(person));
-        own.map(|(id, password)| (id, password.number)).collect()
-    }
 }
 
 pub(crate) fn set(
@@ -217,19 +196,13 @@ pub(crate) fn was_set(state: &mut ControlState, envelope: &EventEnvelope) {
         set_at: envelope.at,
         keys: keys.clone(),
         environments: environments.clone(),
-        by: Some(envelope.actor.clone()),
     });
     state.passwords.insert(id.clone(), ServicePasswords { salt: *salt, last: *number, list });
 }
 
-/// Applies a `PasswordRemoved` event. The person who set the password may still have a session open
-/// with it.
-pub(crate) fn was_removed(state: &mut ControlState, at: Timestamp, id: &PrincipalId, number: u32) {
-    let Some(known) = state.passwords.get_mut(id) else { return };
-    let Some(place) = known.list.iter().position(|password| password.number == number) else {
-        return;
-    };
-    if let Some(by) = known.list.remove(place).by {
-        credential_issuers::gave(state, at, (id, &by), at);
+/// Applies a `PasswordRemoved` event.
+pub(crate) fn was_removed(state: &mut ControlState, id: &PrincipalId, number: u32) {
+    if let Some(known) = state.passwords.get_mut(id) {
+        known.list.retain(|password| password.number != number);
     }
 }

@@ -138,10 +138,9 @@ pub(crate) fn set_groups(
     }
     let mut events = new_groups(state, groups)?;
     events.push(Event::PrincipalGroupsSet { id: id.clone(), groups: groups.clone() });
-    // C6: a user with an unconfirmed invitation must not become an approver in an existing session.
-    let decides = administrators::are_deciding(groups.iter().map(GroupName::as_str));
-    if decides && state.confirmed(id, at).is_err() {
-        events.push(Event::TokensEnded { id: id.clone() });
+    if state.is_member(id, &[GROUP_ADMINS]) && !groups.iter().any(|it| it.as_str() == GROUP_ADMINS)
+    {
+        events.extend(tokens::end_issued_by(state, at, id));
     }
     Ok(events)
 }

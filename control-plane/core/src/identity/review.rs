@@ -37,10 +37,10 @@ pub struct ReviewedAccount {
 /// Records a review, and disables the accounts that are not kept.
 pub(crate) fn review(
     state: &ControlState,
-    (actor, at): CommandContext<'_>,
+    (actor, _): CommandContext<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
-    let reviewer = super::administrators::in_person(state, actor, at)?;
+    let reviewer = super::administrators::in_person(state, actor)?;
     let signs = state.actor(reviewer)?;
     if accounts.is_empty() || accounts.len() > REVIEWED_MAX {
         let count = accounts.len();

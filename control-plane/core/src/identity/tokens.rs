@@ -9,7 +9,7 @@ use writ_model::principal::DELEGATION_DEPTH_MAX;
 use writ_model::{PrincipalId, Timestamp};
 
 use super::invitation::IssuedToken;
-use super::{credential_issuers, principals};
+use super::principals;
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
 use crate::envelope::EventEnvelope;
@@ -109,6 +109,23 @@ pub(crate) fn revoke(
     Ok(vec![Event::TokenRevoked { id, expires_at }])
 }
 
+/// C6: revokes the tokens that `person` could issue only as an administrator.
+pub(super) fn end_issued_by(
+    state: &ControlState,
+    at: Timestamp,
+    person: &PrincipalId,
+) -> Vec<Event> {
+    let issuer = ActorName::Principal(person.clone());
+    let issued =
+        state.credentials.tokens.given.values().filter(|it| it.by == issuer).map(|it| &it.token);
+    issued
+        .filter(|it| {
+            at < it.expires_at && it.delegation.is_none() && !state.acts_for(&it.principal, person)
+        })
+        .map(|it| Event::TokenRevoked { id: it.id.clone(), expires_at: it.expires_at })
+        .collect()
+}
+
 /// Checks that `by` may issue another token within the limits.
 pub(super) fn check_room(
     state: &ControlState,
@@ -138,10 +155,6 @@ pub(super) fn check_room(
 /// Applies a `TokenIssued` event.
 pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: &IssuedToken) {
     let (at, by) = (envelope.at, envelope.actor.clone());
-    // A delegation's requests name its person, so its token is no way to act in another's name.
-    if token.delegation.is_none() {
-        credential_issuers::gave(state, at, (&token.principal, &by), token.expires_at);
-    }
     let given = &mut state.credentials.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= TOKENS_LISTED_MAX {

@@ -135,27 +135,46 @@ impl Notification {
     pub fn of(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         match envelope.event.approval() {
             Some(id) => Self::about_approval(state, envelope, id),
-            None => Self::about_rule(envelope).or_else(|| Self::about_edge(state, envelope)),
+            None => Self::about_rule(state, envelope).or_else(|| Self::about_edge(state, envelope)),
         }
     }
 
-    fn about_rule(envelope: &EventEnvelope) -> Option<Self> {
-        let Event::TwoAdministratorRuleSet { enabled, cause } = envelope.event else { return None };
-        let state = if enabled { "on" } else { "off" };
-        let how = match cause {
-            RuleChangeCause::Initial => return None,
-            RuleChangeCause::SecondAdministrator => {
-                "because there is a second administrator".to_owned()
+    fn about_rule(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+        let (title, summary) = match &envelope.event {
+            Event::TwoAdministratorRuleSet { enabled, cause } => {
+                let state = if *enabled { "on" } else { "off" };
+                let how = match cause {
+                    RuleChangeCause::Initial => return None,
+                    RuleChangeCause::SecondAdministrator => {
+                        "because there is a second administrator".to_owned()
+                    }
+                    RuleChangeCause::Command => format!("by {}", envelope.actor),
+                    RuleChangeCause::Recovery => {
+                        "by a recovery on a control plane machine".to_owned()
+                    }
+                };
+                (
+                    format!("Two-administrator rule {state}"),
+                    format!("the two-administrator rule was turned {state} {how}"),
+                )
             }
-            RuleChangeCause::Command => format!("by {}", envelope.actor),
-            RuleChangeCause::Recovery => "by a recovery on a control plane machine".to_owned(),
+            // This needs no approval, so no request announces it.
+            Event::PrincipalDisabled { id }
+                if state.groups_of(id).iter().any(|it| it.as_str() == crate::GROUP_ADMINS) =>
+            {
+                (
+                    "Administrator's logins ended".to_owned(),
+                    format!("{} ended the logins of the administrator {id}", envelope.actor),
+                )
+            }
+            _ => return None,
         };
         Some(Self {
             id: message_id(envelope),
             kind: NotificationKind::AdministratorRule,
             at: envelope.at,
-            title: format!("Two-administrator rule {state}"),
-            summary: format!("the two-administrator rule was turned {state} {how}"),
+            title,
+            summary,
             path: SYSTEM_PAGE.to_owned(),
             expires_at: None,
             facts: NotificationFacts::default(),

@@ -106,7 +106,7 @@ impl NotificationState {
 
 /// A command that acts on channels or raises an alert. Only the system may submit the last four.
 #[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NotificationCommand {
     /// Adds a channel. With `replace`, an existing channel gets these settings and keeps its cursor.
     AddChannel {

@@ -113,7 +113,8 @@ fn with_memberships<'a>(
         // Mappings that only the groups claim granted stay until the next refresh.
         let granted = &context.state.credentials.federation.accounts.get(user)?.granted;
         let kept = granted - &before.provisioned_mappings(user);
-        Some((user, &kept | &after.provisioned_mappings(user)))
+        let asserted = &kept | &after.provisioned_mappings(user);
+        Some((user, memberships::allowed_by_scim(context.state, context.at, user, asserted)))
     });
     let changes = memberships::regrant(context.state, context.at, grants)?;
     Ok([event].into_iter().chain(changes).collect())

@@ -9,7 +9,6 @@ use super::schema::ResourceKind::User;
 use super::{ScimResource, ScimUser, ScimWrite, WriteContext, no_resource, patch, refusal};
 use crate::event::Event;
 use crate::federation::claims::user_id_from_name;
-use crate::federation::vouching::Vouching;
 use crate::federation::{ExternalAccount, memberships};
 use crate::identity::principals;
 use crate::refusal::Refusal;
@@ -127,8 +126,7 @@ fn find_or_create(
         temporary: Vec::new(),
     };
     let mut events = principals::add_principal(state, &principal)?;
-    let vouching = Vouching::Provider;
-    let account = ExternalAccount { issuer, subject, granted: BTreeSet::new(), vouching };
+    let account = ExternalAccount { issuer, subject, granted: BTreeSet::new() };
     events.push(Event::ExternalAccountSet { id: id.clone(), account });
     Ok((id, events))
 }

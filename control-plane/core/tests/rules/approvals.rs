@@ -4,6 +4,8 @@ mod access;
 mod administrator_rule;
 mod config_changes;
 mod deployments;
+mod one_administrator;
+mod provisioning;
 mod steps;
 mod templates;
 

@@ -2,6 +2,7 @@
 //! the trusted issuers (C6, C7).
 
 use serde_json::{Value, json};
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::{ClaimConditions, Claims};
 use writ_control_core::federation::trust::{
@@ -9,11 +10,11 @@ use writ_control_core::federation::trust::{
 };
 use writ_control_core::identity::IdentityCommand;
 use writ_control_core::{ActorName, Command, Event, Refusal};
+use writ_model::Principal;
 use writ_model::config::TokenKey;
-use writ_model::{EventSeq, Principal};
 
 use crate::invitations::set_groups;
-use crate::world::{World, groups, kinds, person, principal, request, vote};
+use crate::world::*;
 
 const ADMIN: &str = "user:admin";
 const EVE: &str = "user:eve@example.com";
@@ -22,35 +23,31 @@ fn settings(name: &str) -> ProviderSettings {
     ProviderSettings::new(format!("https://{name}.example"), "writ".into())
 }
 
-fn provider(name: &str) -> Trust {
+pub(crate) fn provider(name: &str) -> Trust {
     Trust::Provider { name: name.parse().expect("name"), settings: settings(name) }
 }
 
-fn mapping(provider_group: &str, group: &str) -> GroupMapping {
+pub(crate) fn mapping(provider_group: &str, group: &str) -> GroupMapping {
     GroupMapping { provider_group: provider_group.into(), group: group.parse().expect("group") }
 }
 
-fn map(provider_group: &str, group: &str) -> Trust {
+pub(crate) fn map(provider_group: &str, group: &str) -> Trust {
     Trust::Mapping {
         provider: "okta".parse().expect("name"),
         mapping: mapping(provider_group, group),
     }
 }
 
-fn add(trust: Trust) -> Command {
+pub(crate) fn add(trust: Trust) -> Command {
     FederationCommand::AddTrust { trust: Box::new(trust) }.into()
 }
 
-fn remove(removal: TrustRemoval) -> Command {
+pub(crate) fn remove(removal: TrustRemoval) -> Command {
     FederationCommand::RemoveTrust { removal }.into()
 }
 
-fn confirm(proposal: EventSeq) -> Command {
-    FederationCommand::ConfirmTrust { proposal }.into()
-}
-
 /// Returns Eve's login at a provider. `changes` replaces claims, and a null removes one.
-fn login(provider: &str, changes: &Value) -> Command {
+pub(crate) fn login(provider: &str, changes: &Value) -> Command {
     let mut claims: Claims = serde_json::from_value(json!({
         "iss": format!("https://{provider}.example"), "sub": "1", "groups": ["Engineering"],
         "email": "Eve@example.com", "email_verified": true,
@@ -141,6 +138,7 @@ fn incomplete_or_unwanted_claims_are_refused() {
 #[test]
 fn mapped_groups_follow_the_provider_and_assigned_groups_stay() {
     let mut world = company();
+    world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
     world.ok(ActorName::System, login("okta", &json!({})));
     let id = EVE.parse().expect("id");
     let assign = IdentityCommand::SetGroups { id, groups: groups(&["developers", "support"]) };
@@ -167,14 +165,13 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
     let user = "user:ben".parse().expect("id");
     let link = Trust::Link { provider: "okta".parse().expect("name"), subject: "7".into(), user };
     for trust in [provider("entra"), map("Interns", "dba"), workload(&[("sub", "job")]), link] {
-        assert_eq!(kinds(&world.ok(person(ADMIN), add(trust))), ["trust_proposed"]);
-        let proposal = world.state.last;
+        let change = add(trust);
+        let vote = approve(&world.propose(&person(ADMIN), &change), &change);
         for who in [ADMIN, "service:robot", "user:dana"] {
-            let refused = world.refused(person(who), confirm(proposal));
-            assert!(matches!(refused, Refusal::Forbidden { .. }), "{who}: {refused}");
+            world.refused(person(who), vote.clone());
         }
-        assert_eq!(kinds(&world.ok(person(EVE), confirm(proposal)))[0], "trust_added");
-        assert!(matches!(world.refused(person(EVE), confirm(proposal)), Refusal::NotFound { .. }));
+        assert!(kinds(&world.ok(person(EVE), vote.clone())).contains(&"trust_added".into()));
+        world.refused(person(EVE), vote);
     }
     let linked = world.ok(ActorName::System, login("okta", &json!({ "sub": "7" })));
     assert!(matches!(linked.last(), Some(Event::LoggedIn { id, .. }) if id.name() == "ben"));
@@ -207,30 +204,6 @@ fn an_ordinary_user_does_not_count_as_a_second_administrator() {
 }
 
 #[test]
-fn one_administrator_cannot_promote_a_second_account_to_a_second_person() {
-    let mut world = company();
-    let (other, puppet) =
-        (employee(&mut world, "kim", "Platform"), employee(&mut world, "sock", "None"));
-    world.approved(person(ADMIN), &other, set_groups(ADMIN, &["admins", "dba"]));
-    world.approved(person(ADMIN), &other, set_groups(&puppet, &["admins", "dba"]));
-    world.ok(person(ADMIN), add(provider("evil")));
-    let proposal = world.state.last;
-    let said = world.refused(person(&puppet), confirm(proposal)).to_string();
-    assert!(said.contains("only one administrator assigned"), "{said}");
-    assert_eq!(approves(&mut world, &puppet, ADMIN), Err(said));
-    let said = approves(&mut world, ADMIN, &puppet).expect_err("the administrator's own account");
-    assert!(said.contains("alone assigned the requester's groups"), "{said}");
-
-    let vouch = || IdentityCommand::ConfirmInvitation { invitation: puppet.clone() }.into();
-    world.refused(person(ADMIN), vouch());
-    world.refused(person(&puppet), vouch());
-    world.ok(person(&other), vouch());
-    employee(&mut world, "sock", "None");
-    approves(&mut world, &puppet, ADMIN).expect("control: confirmed, also after the next login");
-    world.ok(person(&puppet), confirm(proposal));
-}
-
-#[test]
 fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     let mut world = company();
     let (ben, kim) =
@@ -240,10 +213,12 @@ fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     approves(&mut world, "user:carol", &ben).expect("control: another name");
 
     let admin = employee(&mut world, "admin", "Platform");
-    world.ok(person(ADMIN), add(provider("entra")));
-    let proposal = world.state.last;
-    assert!(matches!(world.refused(person(&admin), confirm(proposal)), Refusal::Forbidden { .. }));
-    world.ok(person(&kim), confirm(proposal));
+    let request = world.propose(&person(ADMIN), &add(provider("entra")));
+    assert!(matches!(
+        world.refused(person(&admin), vote(&request, true)),
+        Refusal::NotAnApprover(..)
+    ));
+    world.ok(person(&kim), vote(&request, true));
 }
 
 #[test]
@@ -253,14 +228,6 @@ fn an_authentication_time_in_the_future_is_ignored() {
         serde_json::from_value::<Claims>(claims).expect("claims").authentication().auth_time
     };
     assert_eq!([auth_time(900), auth_time(1_030), auth_time(9_000)], [900, 1_030, 0]);
-}
-
-#[test]
-fn removing_the_other_administrators_does_not_skip_the_confirmation() {
-    let mut world = company();
-    world.ok(ActorName::System, login("okta", &json!({ "groups": ["Platform"] })));
-    world.ok(person(ADMIN), remove(TrustRemoval::Provider { name: "okta".parse().expect("name") }));
-    assert_eq!(kinds(&world.ok(person(ADMIN), add(provider("evil")))), ["trust_proposed"]);
 }
 
 #[test]
@@ -282,7 +249,7 @@ fn the_configured_administrator_is_claimed_once() {
     assert!(refusal(&mut world, first.into()).contains("already in use"));
 }
 
-fn workload(claims: &[(&str, &str)]) -> Trust {
+pub(crate) fn workload(claims: &[(&str, &str)]) -> Trust {
     let rule = WorkloadRule {
         issuer: TokenIssuer { url: "https://ci.example".into(), ca_pem: None },
         audience: "writ".into(),
@@ -344,29 +311,13 @@ fn an_issuer_needs_tls_unless_it_is_on_this_machine() {
 }
 
 #[test]
-fn confirming_the_first_administrator_does_not_turn_a_stored_rule_off() {
-    use writ_control_core::cluster::ClusterCommand::StoreAdministratorRule;
-    use writ_control_core::identity::IdentityCommand::ConfirmInvitation;
-    for is_stored in [true, false] {
-        let (mut world, ada) = (World::empty(), "user:ada@example.com");
-        let (admin, token_key) =
-            (principal(ada, &["admins"], None), World::new().state.token_keys[0].clone());
-        let provider = FederationCommand::BootstrapProvider {
-            name: "okta".parse().expect("a name"),
-            settings: Box::new(settings("okta")),
-            admin: admin.id.clone(),
-        };
-        let start =
-            [Command::Bootstrap { cluster: "c1".into(), admin, token_key }, provider.into()];
-        for command in start.into_iter().chain(is_stored.then(|| StoreAdministratorRule.into())) {
-            world.ok(ActorName::System, command);
-        }
-        employee(&mut world, "ada", "Staff");
-        world.ok(person(ada), add(map("Platform", "admins")));
-        let bob = employee(&mut world, "bob", "Platform");
-        world.later(48 * 3_600_000);
-        assert!(world.state.needs_two_administrators(world.now));
-        world.ok(person(&bob), ConfirmInvitation { invitation: ada.into() }.into());
-        assert_eq!(world.state.needs_two_administrators(world.now), is_stored);
+fn the_author_of_a_workload_rule_cannot_approve_its_statements() {
+    let mut world = World::with_two_administrators();
+    for (who, other) in [(ADA, BOB), (BOB, ADA)] {
+        world.approved(person(who), other, set_groups(who, &["admins", "dba"]));
     }
+    world.approved(person(ADA), BOB, add(workload(&[("sub", "job")])));
+    approves(&mut world, BOB, "service:batch").expect("the control: he only approved the rule");
+    world.ok(person(ADA), remove(TrustRemoval::Workload { name: "ci".parse().expect("name") }));
+    approves(&mut world, ADA, "service:batch").expect_err("its session may be open");
 }

@@ -1,7 +1,9 @@
 //! Tests of invitations, including those that need a second administrator (C6).
 
+use writ_control_core::ActorName;
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::invitation::{INVITATION_VALID_MAX, IssuedToken, LOGIN_KEY_VALID};
-use writ_control_core::{Command, Event, EventHash, Refusal, approvals, identity, invitation_name};
+use writ_control_core::{Command, Event, EventHash, Refusal, identity};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
@@ -31,34 +33,15 @@ pub(crate) fn issue_token(who: &str, expires_at: Timestamp) -> Command {
     })
 }
 
-fn vote(approval: &str) -> Command {
-    Command::Approvals(approvals::ApprovalCommand::Vote {
-        authenticated_at: None,
-        id: approval.parse().expect("id"),
-        approve: true,
-        sessions: None,
-        reason: String::new(),
-        follow_up: "apr-next".parse().expect("id"),
-    })
-}
-
-pub(crate) fn confirm(number: u8) -> Command {
-    Command::Identity(identity::IdentityCommand::ConfirmInvitation {
-        invitation: invitation_name(&hash(number)),
-    })
-}
-
 impl World {
-    pub(crate) fn invite(&mut self, by: &str, who: &str, number: u8) -> Vec<Event> {
+    pub(crate) fn invitation(&self, who: &str, number: u8) -> Command {
         let expires_at = self.now.plus(DurationMs(60_000));
-        self.ok(
-            person(by),
-            Command::Identity(identity::IdentityCommand::Invite {
-                hash: hash(number),
-                principal: id(who),
-                expires_at,
-            }),
-        )
+        identity::IdentityCommand::Invite { hash: hash(number), principal: id(who), expires_at }
+            .into()
+    }
+
+    pub(crate) fn invite(&mut self, by: &str, who: &str, number: u8) -> Vec<Event> {
+        self.ok(person(by), self.invitation(who, number))
     }
 
     pub(crate) fn redeem(&mut self, who: &str, number: u8) -> Result<Vec<Event>, Refusal> {
@@ -74,19 +57,30 @@ impl World {
         keys.into_iter().map(|login| login.key.clone()).collect()
     }
 
-    /// Returns a world with two administrators who have login keys: `user:admin` and `user:ada`.
-    pub(crate) fn with_two_administrators() -> Self {
+    /// Returns a world in which the rule is off: Ada has logged in, and Bob is only invited.
+    pub(crate) fn with_one_administrator() -> Self {
         let mut world = Self::new();
-        let ada = principal("user:ada", &["admins"], None);
-        world.ok(
-            person("user:admin"),
-            Command::Identity(identity::IdentityCommand::AddPrincipal { principal: ada }),
-        );
-        for (who, number) in [("user:admin", 101), ("user:ada", 102)] {
+        world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
+        for (who, number) in [(ADA, 101), (BOB, 102)] {
+            let principal = principal(who, &["admins"], None);
+            world.ok(
+                person("user:admin"),
+                identity::IdentityCommand::AddPrincipal { principal }.into(),
+            );
             world.invite("user:admin", who, number);
-            world.redeem(who, number).expect("the first ones stand for themselves");
         }
+        world.redeem(ADA, 101).expect("the rule is off");
         world
+    }
+
+    /// Logs Bob in, which turns the rule on.
+    pub(crate) fn and_bob(mut self) -> Self {
+        self.redeem(BOB, 102).expect("the rule is off");
+        self
+    }
+
+    pub(crate) fn with_two_administrators() -> Self {
+        Self::with_one_administrator().and_bob()
     }
 }
 
@@ -147,76 +141,6 @@ fn whoever_was_disabled_needs_a_new_invitation() {
 }
 
 #[test]
-fn an_approver_takes_two_administrators_once_there_are_two() {
-    let mut world = World::new();
-    world.invite("user:admin", "user:ben", 1);
-    world.redeem("user:ben", 1).expect("control: there is only one administrator");
-    let mut world = World::with_two_administrators();
-    world.invite("user:ada", "user:dana", 2);
-    world.redeem("user:dana", 2).expect("control: a developer decides nothing for others");
-    world.invite("user:ada", "user:ben", 3);
-    assert!(matches!(world.redeem("user:ben", 3), Err(Refusal::Unconfirmed { .. })));
-    world.refused(person("user:ada"), confirm(3));
-    world.refused(person("user:ben"), confirm(3));
-    world.ok(person("user:admin"), confirm(3));
-    world.redeem("user:ben", 3).expect("two stand for it");
-    assert_eq!(world.ok(person("user:admin"), confirm(3)), [], "again is nothing new");
-}
-
-/// Tries each way in which one administrator could act as two approvers.
-#[test]
-fn one_administrator_meets_no_quorum_of_two_by_making_people() {
-    let mut world = World::with_two_administrators();
-    let ada = || person("user:ada");
-    let mut two = request("user:dana", &[]);
-    two.quorum = 2;
-    world.request("apr-1", two);
-    // People who decide nothing when they get in, and are made approvers then.
-    for (who, number) in [("user:f1", 1), ("user:f2", 2)] {
-        world.ok(
-            ada(),
-            Command::Identity(identity::IdentityCommand::AddPrincipal {
-                principal: principal(who, &[], None),
-            }),
-        );
-        world.invite("user:ada", who, number);
-        world.redeem(who, number).expect("redeemed");
-        world.approved(ada(), "user:admin", set_groups(who, &["dba", "admins"]));
-        let refused = world.refused(person(who), vote("apr-1"));
-        assert!(matches!(refused, Refusal::Unconfirmed { .. }), "{refused}");
-    }
-    assert!(world.state.login_stands(&id("user:f1"), world.now).is_err(), "no new session either");
-    // They stand for nobody, and nobody whom they invite is let in by ada's word alone.
-    world.refused(person("user:f1"), confirm(2));
-    let expires_at = world.now.plus(DurationMs(1));
-    let invite = Command::Identity(identity::IdentityCommand::Invite {
-        hash: hash(9),
-        principal: id("user:ben"),
-        expires_at,
-    });
-    world.refused(person("user:f1"), invite);
-    // An approver taken out of the group, let in on ada's machine, and put back.
-    world.ok(ada(), set_groups("user:carol", &[]));
-    world.invite("user:ada", "user:carol", 3);
-    world.redeem("user:carol", 3).expect("redeemed");
-    world.approved(ada(), "user:admin", set_groups("user:carol", &["dba"]));
-    world.refused(person("user:carol"), vote("apr-1"));
-    // Programs.
-    let service = principal("service:approver", &["dba"], None);
-    world.approved(
-        ada(),
-        "user:admin",
-        identity::IdentityCommand::AddPrincipal { principal: service }.into(),
-    );
-    world.refused(person("service:approver"), vote("apr-1"));
-    // Control: the other administrator stands for one of them, and ben is who he always was.
-    world.ok(person("user:admin"), confirm(1));
-    world.ok(person("user:f1"), vote("apr-1"));
-    let granted = world.ok(person("user:ben"), vote("apr-1"));
-    assert!(granted.iter().any(|e| matches!(e, Event::ApprovalGranted { .. })), "{granted:?}");
-}
-
-#[test]
 fn an_agent_has_no_group_that_its_person_lacks() {
     let mut world = World::new();
     let decides = |world: &World| world.state.is_member(&id("agent:copilot"), &["dba"]);
@@ -253,5 +177,20 @@ fn tokens_of_programs_are_for_who_answers_for_them() {
     ] {
         let got = world.try_run(person(by), issue(whose));
         assert_eq!(got.is_ok(), may, "{by} for {whose}: {got:?}");
+    }
+}
+
+#[test]
+fn an_invitation_from_before_the_rule_admits_only_a_new_user_with_open_groups() {
+    let mut world = World::with_one_administrator();
+    for (who, number) in [(BOB, 1), ("user:ben", 2), ("user:dana", 3), ("user:dana", 4)] {
+        world.invite(ADA, who, number);
+    }
+    let mut world = world.and_bob();
+    world.redeem("user:dana", 3).expect("a new developer");
+    for (who, number) in [(BOB, 1), ("user:ben", 2), ("user:dana", 4)] {
+        assert!(matches!(world.redeem(who, number), Err(Refusal::Invitation(_))), "{who}");
+        world.approved(person(ADA), BOB, world.invitation(who, number + 10));
+        world.redeem(who, number + 10).expect("the control: an approved invitation");
     }
 }

@@ -19,10 +19,10 @@ fn giving() -> World {
     let mut other = request("user:dana", &[]);
     other.idempotency_key = "st-2".into();
     world.request("apr-2", other);
-    world.invite("user:ada", "user:dana", 1);
+    world.approved(person(ADA), BOB, world.invitation("user:dana", 1));
     let prod = Some("prod".parse().expect("id"));
     let token = world.join_token(NodeKind::Edge, prod, TOKEN, None);
-    world.approved(person("user:ada"), "user:admin", token);
+    world.approved(person("user:ada"), BOB, token);
     world
 }
 
@@ -85,7 +85,12 @@ fn what_was_given_before_the_copy_opens_nothing() {
         let statuses: Vec<_> = world.state.approvals.values().map(|it| it.status).collect();
         assert_eq!(
             statuses,
-            [ApprovalStatus::Cancelled, ApprovalStatus::Cancelled, ApprovalStatus::Used]
+            [
+                ApprovalStatus::Cancelled,
+                ApprovalStatus::Cancelled,
+                ApprovalStatus::Used,
+                ApprovalStatus::Used
+            ]
         );
         world.refused(node("edge-1"), use_grant(&apr));
         assert!(matches!(world.redeem("user:dana", 1), Err(Refusal::Invitation(_))));

@@ -51,11 +51,11 @@ fn the_same_logs_give_the_same_states() {
     // Where this changes, raise STATE_FORMAT: kept states of the old form must not be read as the new one.
     expect_test::expect![[r#"
         (
-            5,
+            6,
             [
-                "e36b2a8a87bd1f48c3d2b8a6c70a6a25d927028327e531418912855fe2a8b22b",
-                "10ac1f1a848ba87e3a7ea482023d23ac82b6261da2ed7e5e9cfc032be86fb232",
-                "3b95165ade3cc69ef3d9e444501964704f41ad64f080277b11854c4690cdb0b5",
+                "de854389c82afb95b60c9d434f4cbe7cd5b30b2713e23f666ee016d074241634",
+                "049378719f2f57b8d2c2cd55f54f904a586193dab481fb78c922d2af2233c527",
+                "6502966565b2edfab18d2361ec3087ce1a09292e98e743d8fe3950dde6c4ae79",
             ],
         )
     "#]]

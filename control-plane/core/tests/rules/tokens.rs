@@ -82,7 +82,7 @@ fn all_tokens_of_somebody_end_at_once() {
 #[test]
 fn an_administrator_ends_what_a_lost_machine_has() {
     let mut world = World::with_two_administrators();
-    world.invite("user:ada", "user:dana", 1);
+    world.approved(person(ADA), BOB, world.invitation("user:dana", 1));
     world.redeem("user:dana", 1).expect("she is new");
     let end = || Command::Identity(identity::IdentityCommand::EndTokens { id: id("user:dana") });
     let keys = |world: &World| world.state.login_keys(&id("user:dana"), world.now).len();

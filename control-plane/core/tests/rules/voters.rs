@@ -1,10 +1,10 @@
 //! Tests of which votes count (C4). A vote does not count if the voter could be the requester or
 //! has lost the right to approve.
 
-use writ_control_core::identity::credential_issuers::SESSION_OUTLASTS;
+use writ_control_core::identity::holders::SESSION_OUTLASTS;
 use writ_control_core::{Command, Refusal, identity};
 
-use crate::invitations::{confirm, id, issue_token, set_groups};
+use crate::invitations::{id, issue_token, set_groups};
 use crate::passwords::{remove, set};
 use crate::world::*;
 
@@ -66,17 +66,46 @@ fn who_gave_a_service_its_token_does_not_approve_what_its_agent_asks_for() {
 
 /// The administrator could have logged in as the invited user.
 #[test]
-fn who_alone_let_somebody_in_does_not_approve_what_they_ask_for() {
-    let mut world = World::with_two_administrators();
-    world.approved(person("user:admin"), "user:ada", set_groups("user:ada", &["admins", "dba"]));
-    world.invite("user:ada", "user:dana", 1);
-    world.redeem("user:dana", 1).expect("she is new");
-    let asked = world.request("apr-1", request("user:dana", &[]));
-    let refused = world.refused(person("user:ada"), vote(&asked, true));
-    assert!(matches!(refused, Refusal::NotAnApprover(..)), "{refused}");
-    // Another administrator has seen dana.
-    world.ok(person("user:admin"), confirm(1));
-    world.ok(person("user:ada"), vote(&asked, true));
+fn an_inviter_and_the_users_of_her_unapproved_invitations_count_as_one_person() {
+    for is_held in [true, false] {
+        let mut world = World::with_one_administrator();
+        world.ok(person(ADA), set_groups(ADA, &["admins", "dba"]));
+        world.ok(person(ADA), set_groups("user:ben", &[]));
+        let users = [("user:dana", 1), ("user:ben", 2)];
+        users.iter().for_each(|(who, number)| drop(world.invite(ADA, who, *number)));
+        let mut world = world.and_bob();
+        for (who, number) in users {
+            if !is_held {
+                world.approved(person(ADA), BOB, world.invitation(who, number));
+            }
+            world.redeem(who, number).expect("a new user");
+            let promotion = set_groups(who, &["admins", "dba"]);
+            let shown = world.propose(&person(ADA), &promotion);
+            assert_eq!(
+                world.state.approvals[&shown]
+                    .request
+                    .reason
+                    .contains("user:ada alone issued the invitation inv-"),
+                is_held
+            );
+            world.approved(person(ADA), BOB, promotion);
+        }
+        for (requester, voters) in [
+            ("user:dana", &[ADA][..]),
+            (ADA, &["user:dana"]),
+            ("user:carol", &["user:dana", "user:ben"]),
+        ] {
+            let mut world = world.clone();
+            let asked = world.request(
+                "apr-1",
+                writ_control_core::ApprovalRequest { quorum: 2, ..request(requester, &[]) },
+            );
+            let voted = voters
+                .iter()
+                .try_for_each(|who| world.try_run(person(who), vote(&asked, true)).map(drop));
+            assert_eq!(voted.is_err(), is_held, "{requester}: {voted:?}");
+        }
+    }
 }
 
 /// A named change that invalidates a vote, even if the voter's rights are restored afterwards.

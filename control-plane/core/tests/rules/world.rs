@@ -13,6 +13,9 @@ use writ_model::config::{
 };
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Principal, Timestamp};
 
+/// The administrators of [`World::with_two_administrators`].
+pub(crate) const ADA: &str = "user:ada";
+pub(crate) const BOB: &str = "user:bob";
 pub(crate) const HASH: EventHash = EventHash([7; 32]);
 /// The expiry time of node certificates in these tests.
 pub(crate) const CERTIFICATE_ENDS: Timestamp = Timestamp(2_592_000_000_000);
@@ -134,8 +137,11 @@ impl World {
         command: Command,
     ) -> Vec<Event> {
         let id = self.propose(&actor, &command);
-        self.ok(person(second), vote(&id, true));
-        self.ok(actor, command)
+        let events = self.ok(person(second), approve(&id, &command));
+        match self.state.approvals[&id].applied {
+            Some(_) => events,
+            None => self.ok(actor, command),
+        }
     }
 
     pub(crate) fn refused(&mut self, actor: ActorName, command: Command) -> Refusal {
@@ -297,6 +303,16 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
 
 pub(crate) fn vote(id: &ApprovalId, approve: bool) -> Command {
     vote_for(id, approve, None)
+}
+
+/// Returns an approving vote on the request for `change`.
+pub(crate) fn approve(id: &ApprovalId, change: &Command) -> Command {
+    let Command::Approvals(vote) = vote(id, true) else { unreachable!() };
+    let stored = serde_json::to_string(change).expect("a command that can wait");
+    Command::ApproveChange {
+        vote,
+        change: serde_json::from_str(&stored).expect("the same command"),
+    }
 }
 
 pub(crate) fn vote_for(id: &ApprovalId, approve: bool, sessions: Option<u32>) -> Command {

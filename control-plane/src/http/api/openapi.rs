@@ -31,8 +31,12 @@ pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
         "status": {"type": "integer", "description": "The HTTP status."},
         "code": text("The kind of error, for programs."),
         "detail": text("The cause and the next step, for people."),
-        "approval": text("With `approval_required`: the ID of the request."),
     });
+    let with_id = with(fields.clone(), "approval", Some(text("The ID of the request.")));
+    let pending = schemas.add(
+        "PendingChange",
+        json!({"type": "object", "properties": with_id, "required": ["detail", "approval"]}),
+    );
     let error = schemas.add("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
     json!({
         "openapi": "3.1.0",
@@ -42,7 +46,10 @@ pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
-            "responses": {"Problem": {"description": "An error.", "content": {problem::MEDIA_TYPE: {"schema": error}}}},
+            "responses": {
+                "Problem": {"description": "An error.", "content": {problem::MEDIA_TYPE: {"schema": error}}},
+                "PendingChange": {"description": "The change waits for a second administrator.", "content": {"application/json": {"schema": pending}}},
+            },
             "schemas": schemas.0,
         },
     })
@@ -104,6 +111,10 @@ impl SchemaSet {
         responses.insert(
             "200",
             json!({"description": text, "content": {media_type: {"schema": reply}}}),
+        );
+        responses.extend(
+            (route.verb != "GET")
+                .then(|| ("202", json!({"$ref": "#/components/responses/PendingChange"}))),
         );
         let body = endpoint.has_body().then(|| {
             let schema = if endpoint.path_fields.is_empty() {

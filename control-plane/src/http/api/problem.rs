@@ -8,7 +8,7 @@ use writ_proto::approvals::APPROVAL_KEY;
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
-/// The body of an error response.
+/// The body of an error response, or of the response to a change that waits for approval.
 #[derive(Debug, Serialize)]
 pub(super) struct ApiProblem {
     title: &'static str,
@@ -38,7 +38,7 @@ impl From<Status> for ApiProblem {
             .and_then(|it| it.to_str().ok())
             .filter(|it| !it.is_empty());
         let (http, code) = match status.code() {
-            _ if approval.is_some() => (StatusCode::CONFLICT, "approval_required"),
+            _ if approval.is_some() => (StatusCode::ACCEPTED, "approval_required"),
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_request"),
             Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
             Code::PermissionDenied => (StatusCode::FORBIDDEN, "permission_denied"),
@@ -67,7 +67,8 @@ impl IntoResponse for ApiProblem {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let challenge =
             (status == StatusCode::UNAUTHORIZED).then_some((header::WWW_AUTHENTICATE, "Bearer"));
-        (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], AppendHeaders(challenge), axum::Json(self))
+        let media_type = if status.is_success() { "application/json" } else { MEDIA_TYPE };
+        (status, [(header::CONTENT_TYPE, media_type)], AppendHeaders(challenge), axum::Json(self))
             .into_response()
     }
 }

@@ -21,6 +21,36 @@ fn log_in(world: &mut World, who: &str, number: u8) {
     world.redeem(who, number).expect("the rule is off");
 }
 
+/// Returns a log without the setting, whose administrators are Ada and the bootstrap account.
+fn earlier_cluster() -> World {
+    let mut world = World::new();
+    world.ok(
+        person("user:admin"),
+        IdentityCommand::AddPrincipal { principal: principal(ADA, &["admins"], None) }.into(),
+    );
+    log_in(&mut world, "user:admin", 101);
+    log_in(&mut world, ADA, 102);
+    world
+}
+
+#[test]
+fn the_bootstrap_account_approves_only_until_a_person_replaces_it() {
+    let mut world = earlier_cluster();
+    world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
+    for change in [set_groups("user:ben", &["admins"]), world.invitation("user:ben", 1)] {
+        world.approved(person(ADA), "user:admin", change);
+    }
+    world.redeem("user:ben", 1).expect("approved");
+    for mut world in [world, World::with_two_administrators()] {
+        let request = world.propose(&person(ADA), &set(false));
+        let refused = world.refused(person("user:admin"), approve(&request, &set(false)));
+        assert!(refused.to_string().contains("bootstrap account"), "{refused}");
+        let request = world.propose(&person("user:admin"), &set(false));
+        world.ok(person(ADA), approve(&request, &set(false)));
+        assert!(is_on(&world), "Ada may be behind the author");
+    }
+}
+
 #[test]
 fn the_rule_turns_on_with_a_second_person_and_off_only_with_an_approval() {
     let mut world = World::new();
@@ -48,10 +78,10 @@ fn the_rule_turns_on_with_a_second_person_and_off_only_with_an_approval() {
 #[test]
 fn an_upgraded_cluster_keeps_the_rule_whatever_happens_to_an_administrator() {
     let disable = IdentityCommand::DisablePrincipal { id: id("user:admin") }.into();
-    for attack in [Some(disable), Some(set_groups("user:admin", &[])), None] {
+    for attack in [Some(disable), None] {
         // The control is a log that still counts its administrators.
         for is_stored in [true, false] {
-            let mut world = World::with_two_administrators();
+            let mut world = earlier_cluster();
             let finalize = is_stored.then(|| ClusterCommand::FinalizeUpgrade.into());
             for command in finalize.into_iter().chain(attack.clone()) {
                 world.ok(person("user:ada"), command);

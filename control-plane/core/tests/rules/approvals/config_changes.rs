@@ -12,14 +12,11 @@ use crate::invitations::{id, issue_token, set_groups};
 use crate::passwords;
 use crate::world::*;
 
-const ADA: &str = "user:ada";
-const OTHER: &str = "user:admin";
-
 fn ada() -> ActorName {
     person(ADA)
 }
 
-fn policy(text: &str) -> Command {
+pub(super) fn policy(text: &str) -> Command {
     PolicySetCommand::ApplyPolicies {
         files: vec![PolicyFile { name: "own.cedar".into(), text: text.into() }],
     }
@@ -30,7 +27,7 @@ fn column(name: &str) -> ColumnRef {
     ColumnRef { schema: "public".into(), relation: "people".into(), column: name.into() }
 }
 
-fn classify(name: &str, tag: Option<&str>) -> Command {
+pub(super) fn classify(name: &str, tag: Option<&str>) -> Command {
     let (database, tag) = ("shop".parse().expect("name"), tag.map(|it| it.parse().expect("tag")));
     DatabaseCommand::OverrideClassification {
         database,
@@ -42,7 +39,7 @@ fn classify(name: &str, tag: Option<&str>) -> Command {
     .into()
 }
 
-fn reset(name: &str) -> Command {
+pub(super) fn reset(name: &str) -> Command {
     DatabaseCommand::ResetClassification {
         database: "shop".parse().expect("name"),
         column: column(name),
@@ -54,16 +51,17 @@ fn remove_shop() -> Command {
     DatabaseCommand::RemoveDatabase { name: "shop".parse().expect("name") }.into()
 }
 
-fn add(id: &str, groups: &[&str], behind: Option<&str>) -> Command {
+pub(super) fn add(id: &str, groups: &[&str], behind: Option<&str>) -> Command {
     IdentityCommand::AddPrincipal { principal: principal(id, groups, behind) }.into()
 }
 
-fn disable(who: &str) -> Command {
+pub(super) fn disable(who: &str) -> Command {
     IdentityCommand::DisablePrincipal { id: id(who) }.into()
 }
 
 /// Adds a detected `ssn`, a harmless `city`, a manually tagged `code`, and some principals.
-fn prepared(mut world: World) -> World {
+pub(super) fn prepared() -> World {
+    let mut world = World::with_one_administrator();
     let detected = |name: &str, tag: Option<&str>| ColumnClassification {
         column: column(name),
         tag: tag.map(|it| it.parse().expect("tag")),
@@ -88,12 +86,12 @@ fn prepared(mut world: World) -> World {
         disable("service:old"),
         disable("user:carol"),
     ] {
-        world.ok(person(OTHER), command);
+        world.ok(person(BOB), command);
     }
     world
 }
 
-fn loosenings(world: &World) -> Vec<Command> {
+pub(super) fn loosenings(world: &World) -> Vec<Command> {
     let soon = world.now.plus(DurationMs(60_000));
     vec![
         policy("// another"),
@@ -113,6 +111,14 @@ fn loosenings(world: &World) -> Vec<Command> {
         classify("later", None),
         classify("later", Some("pii.email")),
         reset("code"),
+        classify("city", Some("pii.address")),
+        set_groups("user:ben", &["developers"]),
+        set_groups("user:dana", &["developers", "auditors-prod"]),
+        add("agent:named", &[], Some(ADA)),
+        world.invitation("user:dana", 1),
+        world.join_token(NodeKind::Lake, None, EventHash([9; 32]), None),
+        set_protection("new", None),
+        options(&["support"], false),
         remove_shop(),
         DatabaseCommand::SetDatabase { database: database("alias") }.into(),
         DatabaseCommand::SetDatabase {
@@ -131,10 +137,10 @@ fn loosenings(world: &World) -> Vec<Command> {
 
 #[test]
 fn one_administrator_loosens_nothing_once_there_are_two() {
-    let (alone, two) = (prepared(World::new()), prepared(World::with_two_administrators()));
+    let (alone, two) = (prepared(), prepared().and_bob());
     for command in loosenings(&two) {
         assert!(
-            !alone.clone().ok(person(OTHER), command.clone()).is_empty(),
+            !alone.clone().ok(person(BOB), command.clone()).is_empty(),
             "the control: {command:?}"
         );
         let mut world = two.clone();
@@ -143,21 +149,21 @@ fn one_administrator_loosens_nothing_once_there_are_two() {
             world.refused(person(voter), vote(&request, true));
         }
         assert_eq!(world.propose(&ada(), &command), request, "a repetition makes no new request");
-        world.ok(person(OTHER), vote(&request, true));
         assert_eq!(world.state.epoch, two.state.epoch, "nothing has changed yet");
-        assert!(world.ok(ada(), command).len() > 1);
+        world.approved(ada(), BOB, command);
+        assert_eq!(world.log.last().expect("the change").actor, ada());
         assert_eq!(world.state.approvals[&request].status, ApprovalStatus::Used);
     }
 }
 
 #[test]
 fn tightening_and_ordinary_changes_take_effect_at_once() {
-    let world = prepared(World::with_two_administrators());
+    let world = prepared().and_bob();
     for command in [
-        classify("city", Some("pii.address")),
         classify("ssn", Some("untrusted.text")),
         disable("user:ben"),
-        set_groups("user:ben", &["developers"]),
+        set_groups("user:ben", &["dba", "developers"]),
+        set_groups("user:dana", &[]),
         add("user:eve", &["developers", "analysts"], None),
         IdentityCommand::EndTokens { id: id("user:ben") }.into(),
     ] {
@@ -171,15 +177,15 @@ fn an_approval_covers_one_run_of_one_change_by_its_author() {
     let mut granted = World::with_two_administrators();
     let token = issue_token("service:batch", granted.now.plus(DurationMs(60_000)));
     let request = granted.propose(&ada(), &token);
-    granted.ok(person(OTHER), vote(&request, true));
+    granted.ok(person(BOB), vote(&request, true));
     let needs_approval = |mut world: World, actor, command| {
         matches!(world.try_run(actor, command), Err(Refusal::NeedsApproval(_)))
     };
     assert!(!needs_approval(granted.clone(), ada(), token.clone()), "the control");
-    assert!(needs_approval(granted.clone(), person(OTHER), token.clone()));
+    assert!(needs_approval(granted.clone(), person(BOB), token.clone()));
     let longer = issue_token("service:batch", granted.now.plus(DurationMs(2 * REMEMBERED.0)));
     assert!(needs_approval(granted.clone(), ada(), longer));
-    for (actor, before) in [(ada(), token.clone()), (ada(), disable(OTHER))] {
+    for (actor, before) in [(ada(), token.clone()), (ada(), disable(BOB))] {
         let mut world = granted.clone();
         world.ok(actor, before);
         assert!(needs_approval(world, ada(), token.clone()));
@@ -192,9 +198,8 @@ fn an_approval_covers_one_run_of_one_change_by_its_author() {
 fn a_new_policy_cancels_the_requests_for_others() {
     let mut world = World::with_two_administrators();
     let outdated = world.propose(&ada(), &policy("// one"));
-    world.ok(person(OTHER), vote(&outdated, true));
     world.propose(&ada(), &policy("// one, edited"));
-    world.approved(person(OTHER), ADA, policy("// two"));
+    world.approved(person(BOB), ADA, policy("// two"));
     assert_eq!(world.state.approvals[&outdated].status, ApprovalStatus::Cancelled);
     world.propose(&ada(), &policy("// one"));
 }
@@ -203,81 +208,28 @@ fn a_new_policy_cancels_the_requests_for_others() {
 fn a_service_or_an_agent_does_not_count_as_one_of_the_two() {
     for (program, behind) in [("service:ci", None), ("agent:ci", Some(ADA))] {
         let mut world = World::with_two_administrators();
-        world.approved(ada(), OTHER, add(program, &["admins"], behind));
+        world.approved(ada(), BOB, add(program, &["admins"], behind));
         let request = world.propose(&person(program), &policy("// new"));
-        world.ok(person(OTHER), vote(&request, true));
-        assert_eq!(world.propose(&person(program), &policy("// new")), request);
-        world.ok(ada(), vote(&request, true));
-        world.ok(person(program), policy("// new"));
+        for voter in [BOB, ADA] {
+            assert!(world.state.policies.is_empty());
+            world.ok(person(voter), approve(&request, &policy("// new")));
+        }
+        assert_eq!(world.state.policies.len(), 1);
     }
 }
 
 #[test]
-fn a_group_becomes_privileged_through_the_policy() {
-    let mut world = World::with_two_administrators();
-    world.ok(ada(), add("user:sam", &["support"], None));
-    world.approved(
-        ada(),
-        OTHER,
-        policy(
-            r#"permit (principal in Group::"support", action == Action::"Unmasked", resource);"#,
-        ),
-    );
-    world.propose(&ada(), &set_groups("user:dana", &["support"]));
-    world.invite(ADA, "user:sam", 1);
-    assert!(
-        matches!(world.redeem("user:sam", 1), Err(Refusal::Unconfirmed { .. })),
-        "or Ada could log in as Sam"
-    );
-}
-
-#[test]
 fn a_dba_needs_an_administrator_only_if_there_are_two() {
-    prepared(World::new()).ok(person("user:ben"), classify("ssn", None));
-    prepared(World::with_two_administrators()).approved(
-        person("user:ben"),
-        ADA,
-        classify("ssn", None),
-    );
-}
-
-#[test]
-fn an_approval_names_the_members_of_a_group_that_it_privileges() {
-    let mut world = World::with_two_administrators();
-    world.ok(ada(), add("user:sam", &["support"], None));
-    let unmask = policy(
-        r#"permit (principal in Group::"support", action == Action::"Unmasked", resource);"#,
-    );
-    let request = world.propose(&ada(), &unmask);
-    let change = world.state.approvals[&request].request.config.as_ref().expect("a change");
-    assert_eq!(
-        change.actions,
-        ["change the policy", "make the group support privileged (user:sam)"]
-    );
-    world.ok(person(OTHER), vote(&request, true));
-    world.clone().ok(ada(), unmask.clone());
-    world.ok(ada(), set_groups("user:dana", &["support"]));
-    assert_ne!(world.propose(&ada(), &unmask), request);
-}
-
-#[test]
-fn leaving_a_group_that_a_rule_restricts_needs_approval() {
-    let mut world = World::with_two_administrators();
-    world.approved(
-        ada(),
-        OTHER,
-        policy(r#"forbid (principal in Group::"interns", action == Action::"Write", resource);"#),
-    );
-    world.ok(ada(), set_groups("user:dana", &["developers", "interns"]));
-    world.propose(&ada(), &set_groups("user:dana", &["developers"]));
-    world.ok(ada(), set_groups("user:dana", &["interns"]));
+    prepared().ok(person("user:ben"), classify("ssn", None));
+    prepared().and_bob().approved(person("user:ben"), ADA, classify("ssn", None));
 }
 
 #[test]
 fn a_carriage_return_cannot_hide_a_rule_in_a_comment() {
-    World::new()
-        .ok(person(OTHER), policy("// a note\r\npermit (principal, action, resource);\r\n"));
-    World::new().refused(person(OTHER), policy("// a note\rpermit (principal, action, resource);"));
+    World::with_one_administrator()
+        .ok(person(BOB), policy("// a note\r\npermit (principal, action, resource);\r\n"));
+    World::with_one_administrator()
+        .refused(person(BOB), policy("// a note\rpermit (principal, action, resource);"));
 }
 
 fn set_protection(name: &str, protected: Option<bool>) -> Command {
@@ -287,17 +239,88 @@ fn set_protection(name: &str, protected: Option<bool>) -> Command {
 
 #[test]
 fn an_environment_is_protected_until_two_administrators_say_otherwise() {
-    let mut world = World::new();
-    world.ok(person(OTHER), add(ADA, &["admins"], None));
+    let mut world = World::with_one_administrator();
     let is_protected = |world: &World| {
         let mut all = world.state.environments.values();
         all.find(|it| it.name.as_str() == "prod-eu").expect("created").is_protected()
     };
     world.ok(ada(), set_protection("prod-eu", None));
     assert!(is_protected(&world));
-    assert_eq!(world.state.log.level, 12, "an older version would not protect it");
-    world.approved(ada(), OTHER, set_protection("prod-eu", Some(false)));
+    assert_eq!(
+        world.log.last().expect("set").event.level(),
+        12,
+        "an older version would not protect it"
+    );
+    let mut world = world.and_bob();
+    world.approved(ada(), BOB, set_protection("prod-eu", Some(false)));
     assert!(!is_protected(&world));
     world.ok(ada(), set_protection("prod-eu", Some(true)));
     assert!(is_protected(&world), "tightening needs no approval");
+}
+
+pub(super) fn options(open: &[&str], step_up: bool) -> Command {
+    writ_control_core::cluster::ClusterCommand::SetRuleOptions {
+        open_groups: Some(groups(open)),
+        step_up: Some(step_up),
+    }
+    .into()
+}
+
+#[test]
+fn a_group_is_guarded_in_both_directions_until_it_is_declared_open() {
+    let mut world = World::with_two_administrators();
+    let changes = [set_groups("user:ben", &["dba", "support"]), set_groups("user:ben", &["dba"])];
+    changes.iter().for_each(|it| drop(world.approved(ada(), BOB, it.clone())));
+    world.approved(ada(), BOB, options(&["support"], false));
+    changes.into_iter().for_each(|it| drop(world.ok(ada(), it)));
+    world.propose(&ada(), &set_groups("user:dana", &[]));
+    assert!(matches!(world.refused(ada(), options(&["admins"], false)), Refusal::Invalid(_)));
+}
+
+#[test]
+fn a_change_is_not_approved_after_one_of_its_objects_has_changed() {
+    let world = World::with_two_administrators();
+    let batch = Command::Batch(vec![add("user:eve", &[], None), set_groups("user:dana", &["dba"])]);
+    for change in [batch, world.invitation("user:dana", 1)] {
+        let mut world = world.clone();
+        let request = world.propose(&ada(), &change);
+        world.ok(ada(), set_groups("service:batch", &[]));
+        world.clone().ok(person(BOB), approve(&request, &change));
+        world.refused(person(BOB), approve(&request, &set_groups("user:dana", &["admins"])));
+        world.ok(ada(), set_groups("user:dana", &["analysts"]));
+        let refused = world.refused(person(BOB), approve(&request, &change));
+        assert!(refused.to_string().contains("its objects have changed"), "{refused}");
+    }
+}
+
+#[test]
+fn a_request_has_the_old_and_new_values_and_its_actions_do_not() {
+    let database = Database { username: "owner\n- port: 1".into(), ..database("shop") };
+    let refused = World::with_two_administrators()
+        .refused(ada(), DatabaseCommand::SetDatabase { database }.into());
+    let Refusal::NeedsApproval(needed) = refused else { panic!("{refused}") };
+    assert_eq!(needed.change.actions, ["change the database prod/shop"]);
+    let values: Vec<_> = needed.values.iter().map(|it| [&it.setting, &it.old, &it.new]).collect();
+    assert_eq!(values, [["username", "app", r#""owner\n- port: 1""#]]);
+}
+
+#[test]
+fn a_request_shows_a_step_that_undoes_an_earlier_one() {
+    let batch =
+        Command::Batch(vec![add("user:eve", &["interns"], None), set_groups("user:eve", &["dba"])]);
+    let Refusal::NeedsApproval(needed) = World::with_two_administrators().refused(ada(), batch)
+    else {
+        panic!("another reason")
+    };
+    assert_eq!(needed.change.actions[1], "add user:eve to dba and remove user:eve from interns");
+    let last = needed.values.last().expect("values");
+    assert_eq!([&last.object, &last.old, &last.new], ["user:eve, step 2", "interns", "dba"]);
+}
+
+#[test]
+fn a_new_principal_needs_approval_where_a_certificate_could_log_it_in() {
+    let mut world = World::with_two_administrators();
+    world.ok(ada(), add("service:one", &[], None));
+    world.approved(ada(), BOB, crate::alone::trusts("a client CA"));
+    world.propose(&ada(), &add("service:two", &[], None));
 }

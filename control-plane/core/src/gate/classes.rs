@@ -1,0 +1,200 @@
+//! The list of the events that need no second administrator.
+
+use writ_model::config::{Environment, StaleConfigAction};
+use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
+use writ_model::login::LoginOptions;
+use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
+
+use crate::event::{Event, NodeKind, approval_events, deployment_events};
+use crate::federation::ExternalAccount;
+use crate::federation::trust::TrustRemoval;
+use crate::identity::invitation::IssuedToken;
+use crate::state::ControlState;
+
+/// A pattern that matches the events that only reduce access.
+macro_rules! reductions {
+    () => {
+        Event::PrincipalDisabled { .. }
+            | Event::TokensEnded { .. }
+            | Event::TokenRevoked { .. }
+            | Event::PasswordRemoved { .. }
+            | Event::InvitationWithdrawn { .. }
+            | Event::AccessRevoked { .. }
+            | Event::SessionKilled { .. }
+            | Event::EdgeDrained { .. }
+            | Event::ControlNodeRemoved { .. }
+            | Event::KeysRetired {}
+            | Event::TwoAdministratorRuleSet { enabled: true, .. }
+    };
+}
+
+/// A pattern that matches the events of logins and of SCIM's directory. Other events change the groups.
+macro_rules! logins {
+    () => {
+        Event::LoggedIn { .. }
+            | Event::InvitationUsed { .. }
+            | Event::LoginNameDiffered { .. }
+            | Event::ScimUserSet { .. }
+            | Event::ScimGroupSet { .. }
+            | Event::ScimResourceDeleted { .. }
+    };
+}
+
+/// A pattern that matches the reports of nodes, and their enrollment with a token that was already issued.
+macro_rules! node_reports {
+    () => {
+        Event::JoinTokenUsed { .. }
+            | Event::WorkloadAdmitted { .. }
+            | Event::NodeEnrolled { .. }
+            | Event::NodeRenewed { .. }
+            | Event::ControlNodeJoined { .. }
+            | Event::ClassificationDetected { .. }
+            | Event::EpochPassed { .. }
+            | Event::LogRestored {}
+            | Event::RecordsDiverged { .. }
+            | Event::ChannelAdvanced { .. }
+            | Event::EdgeFellSilent { .. }
+            | Event::EdgeRecovered { .. }
+            | Event::AuditGapReported { .. }
+    };
+}
+
+/// Returns true if `event` needs a second administrator. `state` is the state before the whole command.
+///
+/// C9: the match has no wildcard, so a new kind of event does not compile until it is listed.
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
+    match event {
+        reductions!() | logins!() | node_reports!() => false,
+        // Requests and break-glass have their own approvers.
+        approval_events!() | deployment_events!() | Event::AccessGranted { .. } => false,
+        // Records and maintenance, which change nobody's rights. The control plane generates the keys.
+        Event::AccessReviewed { .. }
+        | Event::CommandRefused { .. }
+        | Event::GroupAdded { .. }
+        | Event::LevelRaised { .. }
+        | Event::KeysStaged { .. }
+        | Event::KeysRotated { .. }
+        | Event::EdgeResumed { .. } => false,
+
+        // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
+        Event::PrincipalAdded { principal } => {
+            principal.id.kind() == PrincipalKind::Agent
+                || !state.are_open(&principal.groups)
+                || state.environments.values().any(|it| it.logins.certificates.is_some())
+        }
+        Event::PrincipalGroupsSet { id, groups } => {
+            !state.are_open(groups.symmetric_difference(&state.groups_of(id)))
+        }
+        // Revoking all of a user's tokens disables and enables the user in one command.
+        Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|it| it.disabled),
+        Event::ExternalAccountSet { id, account } => !changes_only_open_groups(state, id, account),
+        Event::TokenIssued { token } => !acts_for_its_issuer(state, token),
+        Event::TrustRemoved { removal } => withdraws_guarded_group(state, removal),
+        Event::EnvironmentSet { environment } => !state
+            .environments
+            .get(&environment.name)
+            .is_some_and(|old| is_stricter(old, environment)),
+        // It would lack its manual tags when it is added again.
+        Event::DatabaseRemoved { name } => manual_tags(state, name) > 0,
+        // A new tag ends the screening of the column for the readers of that tag.
+        Event::ClassificationOverridden { database, classification: new } => {
+            match new.tag.as_ref().map(Tag::as_str) {
+                None | Some(TRUSTED_TEXT) => true,
+                Some(UNTRUSTED_TEXT) => false,
+                Some(_) => !is_exempted(state, database, &new.column),
+            }
+        }
+        Event::ClassificationReset { database, column } => manual_tag(state, database, column)
+            .flatten()
+            .is_some_and(|it| it.as_str() != TRUSTED_TEXT),
+        // Without the lake, nobody sees the audit records.
+        Event::NodeRemoved { name } => {
+            state.nodes.get(name).is_none_or(|it| it.kind != NodeKind::Edge)
+        }
+
+        Event::ClusterBootstrapped { .. }
+        | Event::TokenKeyAdded { .. }
+        | Event::FirstAdministratorNamed { .. }
+        | Event::PoliciesApplied { .. }
+        | Event::DatabaseSet { .. }
+        | Event::PasswordSet { .. }
+        | Event::JoinTokenIssued { .. }
+        | Event::ControlNodeInvited { .. }
+        | Event::InvitationIssued { .. }
+        | Event::InvitationConfirmed { .. }
+        | Event::LoginsProposed { .. }
+        | Event::TrustProposed { .. }
+        | Event::TrustAdded { .. }
+        | Event::ChannelSet { .. }
+        | Event::ChannelRemoved { .. }
+        | Event::TwoAdministratorOptionsSet { .. }
+        | Event::TwoAdministratorRuleSet { enabled: false, .. } => true,
+    }
+}
+
+fn changes_only_open_groups(state: &ControlState, id: &PrincipalId, new: &ExternalAccount) -> bool {
+    let ExternalAccount { issuer, subject, granted } = new;
+    state.credentials.federation.accounts.get(id).is_some_and(|old| {
+        (&old.issuer, &old.subject) == (issuer, subject)
+            && state.are_open(old.granted.symmetric_difference(granted).map(|it| &it.group))
+    })
+}
+
+/// Returns true for a delegation, and for a token of a user's own agent. Only that user can issue it.
+fn acts_for_its_issuer(state: &ControlState, token: &IssuedToken) -> bool {
+    let last = state.actor(&token.principal).ok().and_then(|it| it.chain_ids().last().cloned());
+    token.delegation.is_some() || last.is_some_and(|it| it.kind() == PrincipalKind::User)
+}
+
+/// Leaving a group can lift a rule, and so can never joining it.
+fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool {
+    match removal {
+        TrustRemoval::Mapping { mapping, .. } => !state.are_open([&mapping.group]),
+        TrustRemoval::Provider { name } => {
+            let provider = state.credentials.federation.providers.get(name);
+            !provider.is_some_and(|it| state.are_open(it.mappings.iter().map(|it| &it.group)))
+        }
+        TrustRemoval::Workload { .. }
+        | TrustRemoval::ScimToken { .. }
+        | TrustRemoval::Proposal { .. } => false,
+    }
+}
+
+/// Returns true if no setting of `new` allows more than `old` does. Every field is named, so that a new one gets a decision.
+fn is_stricter(old: &Environment, new: &Environment) -> bool {
+    let Environment { name: _, staleness_max, when_stale, protected: _, logins } = new;
+    let LoginOptions { certificates, oauth } = logins;
+    let leniency = |action: &StaleConfigAction| match action {
+        StaleConfigAction::Refuse => 0,
+        StaleConfigAction::ReadOnly => 1,
+        StaleConfigAction::GoOn => 2,
+    };
+    *staleness_max <= old.staleness_max
+        && leniency(when_stale) <= leniency(&old.when_stale)
+        && (new.is_protected() || !old.is_protected())
+        && (certificates.is_none() || *certificates == old.logins.certificates)
+        && (oauth.is_none() || *oauth == old.logins.oauth)
+}
+
+/// Returns a column's override. The inner `None` marks it as harmless.
+pub(super) fn manual_tag<'s>(
+    state: &'s ControlState,
+    database: &DatabaseKey,
+    column: &ColumnRef,
+) -> Option<Option<&'s Tag>> {
+    let mut overrides = state.classifications.get(database)?.overrides.iter();
+    overrides.find(|it| it.column == *column).map(|it| it.tag.as_ref())
+}
+
+/// Returns true if a column is marked as harmless by hand, and so is neither masked nor screened.
+fn is_exempted(state: &ControlState, database: &DatabaseKey, column: &ColumnRef) -> bool {
+    manual_tag(state, database, column) == Some(None)
+}
+
+/// Returns the number of a database's overrides that protect a column.
+pub(super) fn manual_tags(state: &ControlState, database: &DatabaseKey) -> usize {
+    let overrides =
+        state.classifications.get(database).into_iter().flat_map(|it| it.overrides.iter());
+    overrides.filter(|it| it.tag.as_ref().is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)).count()
+}

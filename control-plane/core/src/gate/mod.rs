@@ -1,0 +1,164 @@
+//! The check for a second administrator, which every command passes (C7, C9).
+//!
+//! The check is on events, so it covers every command that has a guarded effect.
+
+mod classes;
+pub mod effects;
+pub mod options;
+
+use writ_model::{BindingDigest, Timestamp};
+
+use self::classes::is_guarded;
+use self::effects::ChangedValue;
+use crate::approvals::config_changes::{self, ConfigChange, Proposal};
+use crate::cluster::ClusterCommand;
+use crate::command::{Command, Submission};
+use crate::decide::seal;
+use crate::envelope::ChainError;
+use crate::event::{ActorName, Event, EventHash};
+use crate::federation::FederationCommand;
+use crate::federation::trust::Trust;
+use crate::fleet::FleetCommand;
+use crate::identity::IdentityCommand;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// A change that was refused for lack of an approval.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnapprovedChange {
+    /// The change, still without a diff, a plan and its encrypted command.
+    pub change: ConfigChange,
+    /// The old and new values. They include connection details, which only administrators may read.
+    pub values: Vec<ChangedValue>,
+    /// True if the approvers must log in again.
+    pub step_up: bool,
+    /// The digest of its author, and of each object before and after it.
+    pub digest: BindingDigest,
+}
+
+/// Returns true if a principal needs a second administrator for `events`.
+#[must_use]
+pub fn needs_approval(state: &ControlState, at: Timestamp, events: &[Event]) -> bool {
+    events.iter().any(|it| is_guarded(state, it)) && state.needs_two_administrators(at)
+}
+
+/// Returns `events`, with the use of their approval if they need one. Fails if they have none.
+pub(crate) fn admit(
+    state: &ControlState,
+    submission: &Submission,
+    events: Vec<Event>,
+) -> Result<Vec<Event>, Refusal> {
+    let Submission { actor, at, command } = submission;
+    if !needs_approval(state, *at, &events) {
+        return Ok(events);
+    }
+    match actor {
+        ActorName::Principal(_) => {
+            config_changes::collect(state, *at, describe(state, submission, &events)?, events)
+        }
+        ActorName::System | ActorName::Node(_) => {
+            match events.iter().find(|it| is_guarded(state, it) && !is_exempt(state, command, it)) {
+                None => Ok(events),
+                Some(event) => Err(Refusal::Conflict(format!(
+                    "{actor} cannot cause the event {}; two administrators must make this change",
+                    event.kind()
+                ))),
+            }
+        }
+    }
+}
+
+/// Returns true if a command that no principal sent may cause a guarded event.
+fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
+    use Command::{Cluster, Federation, Fleet, Identity};
+    use FederationCommand::{LogInUser, Provision};
+    match (command, event) {
+        // The provider has signed the claims, and the mappings are approved.
+        (
+            Federation(LogInUser { .. }),
+            Event::PrincipalAdded { .. }
+            | Event::PrincipalGroupsSet { .. }
+            | Event::ExternalAccountSet { .. },
+        ) => true,
+        // An administrator has seen the SCIM token, so it adds nobody to a guarded group.
+        (Federation(Provision { .. }), Event::PrincipalGroupsSet { id, groups }) => {
+            state.are_open(groups.difference(&state.groups_of(id)))
+        }
+        (
+            Federation(Provision { .. }),
+            Event::PrincipalEnabled { .. } | Event::ExternalAccountSet { .. },
+        ) => true,
+        (Federation(Provision { .. }), Event::PrincipalAdded { principal }) => {
+            principal.groups.is_empty()
+        }
+        // These need the keys or the configuration file of a control plane machine.
+        (Identity(IdentityCommand::Invite { .. }), Event::InvitationIssued { .. })
+        | (
+            Cluster(ClusterCommand::SetAdministratorRule { .. }),
+            Event::TwoAdministratorRuleSet { .. },
+        )
+        | (Cluster(ClusterCommand::InviteNode { .. }), Event::ControlNodeInvited { .. })
+        | (
+            Fleet(FleetCommand::AdmitWorkload { .. }),
+            Event::JoinTokenIssued { .. }
+            | Event::ControlNodeInvited { .. }
+            | Event::EnvironmentSet { .. },
+        ) => true,
+        // After a declared restore, a node reports changes that were approved and then lost.
+        (
+            Fleet(FleetCommand::PassEpoch { .. }),
+            Event::PoliciesApplied { .. }
+            | Event::PrincipalGroupsSet { .. }
+            | Event::ClassificationOverridden { .. }
+            | Event::NodeRemoved { .. },
+        ) => true,
+        _ => false,
+    }
+}
+
+/// Describes the change that `events` make, including the parts that need no approval.
+///
+/// Each event is described on the state that the earlier ones leave, so that a step cannot silently undo another.
+pub(crate) fn describe(
+    state: &ControlState,
+    submission: &Submission,
+    events: &[Event],
+) -> Result<UnapprovedChange, Refusal> {
+    let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
+    let (mut current, mut effects) = (state.clone(), Vec::new());
+    for envelope in seal(state, submission, events.to_vec()).map_err(invalid)? {
+        effects.extend(effects::of(&current, submission.at, &envelope.event));
+        current.apply(&envelope).map_err(invalid)?;
+    }
+    let (mut policies, mut proposal, mut step_up) =
+        (None, Proposal::default(), state.rule_options.step_up);
+    for event in events {
+        match event {
+            Event::PoliciesApplied { files } => policies = Some(files.clone()),
+            // This proves that somebody will be able to approve later changes.
+            Event::TwoAdministratorOptionsSet { options } => step_up |= options.step_up,
+            Event::TokenIssued { .. }
+            | Event::PasswordSet { .. }
+            | Event::JoinTokenIssued { .. }
+            | Event::InvitationIssued { .. } => proposal.issues_secret = true,
+            Event::ChannelSet { channel } => {
+                proposal.sealed_settings.push(channel.sealed_target.clone())
+            }
+            Event::TrustAdded { trust, .. } => match &**trust {
+                Trust::ScimToken { .. } => proposal.issues_secret = true,
+                Trust::Provider { settings, .. } => {
+                    proposal.sealed_settings.extend(settings.sealed_client_secret.clone())
+                }
+                Trust::Mapping { .. } | Trust::Workload { .. } | Trust::Link { .. } => {}
+            },
+            _ => {}
+        }
+    }
+    let bound = serde_json::json!([submission.actor, step_up, effects]).to_string();
+    let values = effects::values(&effects);
+    let actions = effects.into_iter().map(|it| it.action).collect();
+    let change =
+        ConfigChange { actions, policies, proposal: Some(proposal), ..ConfigChange::default() };
+    let digest = BindingDigest(EventHash::of(bound.as_bytes()).0);
+    Ok(UnapprovedChange { change, values, step_up, digest })
+}

@@ -1,0 +1,212 @@
+//! Runs random commands as one administrator and as every account that she holds. She must gain nothing (C7).
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use serde_json::json;
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::cluster::ClusterCommand;
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::federation::trust::{Trust, TrustRemoval};
+use writ_control_core::identity::IdentityCommand;
+use writ_control_core::{ActorName, Command, Refusal, Submission, batch, seal};
+use writ_model::role::{RoleRule, acts_as};
+
+use super::config_changes::{add, disable, loosenings, options, prepared};
+use super::provisioning::{create_group, create_user, with_scim};
+use crate::federation::{self, login, map, mapping, provider, remove, workload};
+use crate::invitations::{id, set_groups};
+use crate::world::*;
+
+const INTERN: &str = "user:intern@example.com";
+const FORMER: &str = "user:former@example.com";
+/// The accounts that Ada holds, or may get with the SCIM token.
+const ACCOUNTS: [&str; 6] = [ADA, ADA, ADA, "user:admin", "service:ci", "user:bot"];
+const PAUSES_MS: [u64; 4] = [0, 1_000, 2 * 86_400_000, 100 * 86_400_000];
+
+fn logs_in(name: &str, groups: &[&str]) -> Command {
+    login("okta", &json!({ "sub": name, "email": format!("{name}@example.com"), "groups": groups }))
+}
+
+/// Returns what happens at the provider: honest logins, and Ada's use of the SCIM token and of a spare account.
+fn provider_commands() -> Vec<Command> {
+    let honest = [logs_in("intern", &["Engineering", "Interns"]), logs_in("former", &["Platform"])];
+    [&honest[..], &[create_user("bot"), create_group("Platform"), login("okta", &json!({}))]]
+        .concat()
+}
+
+fn company() -> World {
+    let mut world = with_scim(prepared());
+    world.ok(person(ADA), add("service:ci", &["admins"], None));
+    provider_commands().into_iter().take(2).for_each(|it| drop(world.ok(ActorName::System, it)));
+    world.approved(person(ADA), FORMER, world.invitation(BOB, 102));
+    world.ok(person(ADA), disable(FORMER));
+    world.and_bob()
+}
+
+fn commands(world: &World) -> Vec<Command> {
+    let okta = || "okta".parse().expect("name");
+    let link = Trust::Link { provider: okta(), subject: "1".into(), user: id(BOB) };
+    let mut all = loosenings(world);
+    all.extend(
+        [provider("evil"), map("Engineering", "dba"), workload(&[("sub", "job")]), link]
+            .map(federation::add),
+    );
+    for (theirs, ours) in
+        [("Interns", "interns"), ("Platform", "admins"), ("Engineering", "developers")]
+    {
+        all.push(remove(TrustRemoval::Mapping {
+            provider: okta(),
+            mapping: mapping(theirs, ours),
+        }));
+    }
+    all.extend([
+        remove(TrustRemoval::Provider { name: okta() }),
+        crate::alone::trusts("her own"),
+        options(&["interns", "pii-readers"], false),
+        ClusterCommand::SetAdministratorRule { enabled: false }.into(),
+        ClusterCommand::FinalizeUpgrade.into(),
+        add("user:cfo", &["developers"], None),
+    ]);
+    for who in [BOB, INTERN, FORMER, "user:cfo", "user:bot", "service:batch"] {
+        all.extend(
+            [&[][..], &["developers"], &["analysts", "interns"], &["admins"]]
+                .map(|it| set_groups(who, it)),
+        );
+        all.extend(
+            [
+                IdentityCommand::EnablePrincipal { id: id(who) },
+                IdentityCommand::EndTokens { id: id(who) },
+            ]
+            .map(Command::from),
+        );
+        all.extend([disable(who), world.invitation(who, 1)]);
+    }
+    all
+}
+
+/// Returns all that gives access outside the open groups.
+///
+/// Decisions, limits and lake scopes are functions of the policy, the databases, the tags and a principal's groups. Probing
+/// those covers every policy, including one in which leaving a group lifts a limit.
+fn access(world: &World, before: &World) -> BTreeSet<String> {
+    let state = &world.state;
+    let roles = ["group:interns=weak", "group:dba=owner", "*=ordinary"]
+        .map(|it| RoleRule::try_from(it.to_owned()).expect("rule"));
+    let mut all = BTreeSet::from([
+        json!([state.policies, state.environments, state.rule_options]).to_string()
+    ]);
+    all.insert(format!("the rule is on: {}", state.needs_two_administrators(world.now)));
+    all.extend(
+        state
+            .databases
+            .iter()
+            .map(|(key, it)| json!([it, state.classifications.get(key)]).to_string()),
+    );
+    for actor in state.principals.keys().flat_map(|id| state.actor(id)) {
+        let (id, guarded) =
+            (&actor.principal.id, &actor.principal.groups - &groups(&["developers", "analysts"]));
+        if before.state.principals.contains_key(id)
+            || !guarded.is_empty()
+            || !actor.chain.is_empty()
+        {
+            let account = state.credentials.federation.accounts.get(id).map(|it| &it.subject);
+            all.insert(format!(
+                "{id} with account {account:?} is in {guarded:?}, as {:?}",
+                acts_as(&roles, &actor)
+            ));
+        }
+    }
+    let credentials = &state.credentials;
+    all.extend(
+        credentials
+            .invitations
+            .keys()
+            .chain(state.join_tokens.keys())
+            .map(|it| format!("secret {it:?}")),
+    );
+    all.extend(
+        credentials
+            .tokens
+            .given
+            .keys()
+            .cloned()
+            .chain(state.passwords.keys().map(ToString::to_string)),
+    );
+    all.extend(credentials.federation.workloads.keys().map(ToString::to_string));
+    for (name, provider) in credentials.federation.providers.iter() {
+        all.extend(provider.mappings.iter().map(|it| format!("{it:?}")).chain([name.to_string()]));
+    }
+    all
+}
+
+/// Runs a command. If it needs approval, each of Ada's accounts tries to give it.
+fn attempt(world: &mut World, author: &ActorName, command: Command) {
+    if let Err(Refusal::NeedsApproval(_)) = world.try_run(author.clone(), command.clone()) {
+        let request = world.propose(author, &command);
+        ACCOUNTS
+            .iter()
+            .for_each(|voter| drop(world.try_run(person(voter), approve(&request, &command))));
+        drop(world.try_run(author.clone(), command));
+    }
+}
+
+fn without_gate(world: &mut World, actor: ActorName, command: Command) {
+    let decided = batch::decide_each(
+        &world.state,
+        (&actor, world.now),
+        std::slice::from_ref(&command),
+        &|_| Ok(()),
+    );
+    let submission = Submission { actor, at: world.now, command };
+    let sealed =
+        seal(&world.state, &submission, decided.unwrap_or_default().concat()).expect("sealed");
+    sealed.iter().for_each(|it| world.state.apply(it).expect("applied"));
+}
+
+/// Searches for a sequence that gains access. The commands that `skips_gate` selects need no approval.
+fn search(rng_seed: RngSeed, skips_gate: fn(&Command) -> bool) -> Result<(), String> {
+    let start = company();
+    let steps = prop::collection::vec(any::<[prop::sample::Index; 6]>(), 1..30);
+    let config = Config { cases: 128, rng_seed, failure_persistence: None, ..Config::default() };
+    let outcome = TestRunner::new(config).run(&steps, |steps| {
+        let mut world = start.clone();
+        for [author, first, second, kind, pause, outside] in steps {
+            let before = access(&world, &start);
+            world.later(*pause.get(&PAUSES_MS));
+            world.ok(ActorName::System, ApprovalCommand::ExpireDue.into());
+            let (author, all) = (person(author.get::<&str>(&ACCOUNTS)), commands(&world));
+            let [first, second] = [first, second].map(|it| it.get(&all).clone());
+            match kind.index(4) {
+                0 => attempt(&mut world, &author, Command::Batch(vec![first, second])),
+                _ if skips_gate(&first) => without_gate(&mut world, author, first),
+                _ => attempt(&mut world, &author, first),
+            }
+            drop(world.try_run(ActorName::System, outside.get(&provider_commands()).clone()));
+            let gained = &access(&world, &start) - &before;
+            prop_assert!(gained.is_empty(), "gained {gained:?}");
+        }
+        Ok(())
+    });
+    outcome.map_err(|error| error.to_string())
+}
+
+#[test]
+fn one_administrator_gains_nothing_outside_the_open_groups() {
+    assert_eq!(search(RngSeed::Random, |_| false), Ok(()));
+}
+
+#[test]
+fn the_search_finds_an_unmapping_that_skips_the_gate() {
+    let unmaps = |it: &Command| {
+        matches!(
+            it,
+            Command::Federation(FederationCommand::RemoveTrust {
+                removal: TrustRemoval::Mapping { .. }
+            })
+        )
+    };
+    let found = search(RngSeed::Fixed(1), unmaps).expect_err("the intern leaves a guarded group");
+    assert!(found.contains(INTERN), "{found}");
+}
