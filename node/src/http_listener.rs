@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -18,6 +18,9 @@ use crate::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedC
 
 /// The delay after `accept` fails, as it does when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The age after which a new connection causes the certificate files to be read again.
+const RELOAD_AFTER: Duration = Duration::from_secs(5);
 
 /// The settings of an HTTP listener.
 #[derive(Debug, Clone)]
@@ -35,7 +38,7 @@ type HttpConnection = Either<PlainConnection, TlsStream<PlainConnection>>;
 /// A listener that limits its connections and runs their TLS handshakes concurrently.
 pub struct HttpListener {
     socket: TcpListener,
-    tls: Option<TlsAcceptor>,
+    tls: Option<RenewedCertificate>,
     connections: Arc<UnauthenticatedConnections>,
     handshakes: JoinSet<io::Result<(HttpConnection, SocketAddr)>>,
 }
@@ -61,7 +64,7 @@ impl HttpListener {
         connections_max: usize,
         idle_max: Duration,
     ) -> Result<Self, TlsFileError> {
-        let tls = config.tls.as_ref().map(acceptor).transpose()?;
+        let tls = config.tls.as_ref().map(RenewedCertificate::load).transpose()?;
         let connections =
             UnauthenticatedConnections::new(connections_max, idle_max, TimeoutStart::LastAnswer);
         Ok(Self { socket, tls, connections, handshakes: JoinSet::new() })
@@ -73,6 +76,40 @@ impl HttpListener {
     pub fn scheme(&self) -> &'static str {
         let is_local = self.socket.local_addr().is_ok_and(|address| address.ip().is_loopback());
         if self.tls.is_none() && is_local { "http" } else { "https" }
+    }
+}
+
+/// A certificate whose files another program may replace.
+struct RenewedCertificate {
+    files: (PathBuf, PathBuf),
+    acceptor: TlsAcceptor,
+    read_at: Instant,
+    has_failed: bool,
+}
+
+impl RenewedCertificate {
+    fn load(files: &(PathBuf, PathBuf)) -> Result<Self, TlsFileError> {
+        Ok(Self {
+            files: files.clone(),
+            acceptor: acceptor(files)?,
+            read_at: Instant::now(),
+            has_failed: false,
+        })
+    }
+
+    /// Returns the newest usable pair. The files may be half written, or only one of them may be new.
+    fn current(&mut self) -> &TlsAcceptor {
+        if self.read_at.elapsed() >= RELOAD_AFTER {
+            self.read_at = Instant::now();
+            match Self::load(&self.files) {
+                Ok(new) => *self = new,
+                Err(_) if std::mem::replace(&mut self.has_failed, true) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "could not reload the certificate; the previous one stays in use")
+                }
+            }
+        }
+        &self.acceptor
     }
 }
 
@@ -107,8 +144,8 @@ impl axum::serve::Listener for HttpListener {
             };
             let _ = stream.set_nodelay(true);
             let stream = self.connections.enter(stream, address);
-            let Some(tls) = &self.tls else { return (Either::Left(stream), address) };
-            let handshake = tls.accept(stream);
+            let Some(tls) = &mut self.tls else { return (Either::Left(stream), address) };
+            let handshake = tls.current().accept(stream);
             self.handshakes.spawn(async move { Ok((Either::Right(handshake.await?), address)) });
         }
     }
