@@ -47,7 +47,7 @@ use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
 use crate::takeover::retire::RetirementTask;
 use crate::takeover::successor::TakeoverOffer;
 use crate::takeover::{ListenerRole, control_socket, successor};
-use crate::telemetry::health::{EdgeHealth, behind_pooler, unreached};
+use crate::telemetry::health::{EdgeHealth, behind_pooler, errors, unreached};
 use crate::telemetry::metrics::{EdgeMetrics, HealthSource};
 use crate::telemetry::{self, SpanExporter, Telemetry, metrics};
 use crate::upstream::{ConnectionCounters, CredentialSources, VaultClient, VaultConfig};
@@ -86,8 +86,8 @@ pub struct EdgeProcessConfig {
     pub metrics_listen: Option<SocketAddr>,
     /// The MCP server for agents. If `None`, the edge has none.
     pub mcp: Option<McpConfig>,
-    /// Allows clients to connect without TLS. Intended for benchmarks on loopback.
-    pub plaintext: bool,
+    /// The ways in which clients may connect.
+    pub transport: crate::accept::ClientTransport,
     /// Maximum number of concurrent sessions.
     pub sessions_max: usize,
     /// The behavior at startup and shutdown.
@@ -316,7 +316,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone())
             .map_err(StartError::Tls)?,
         authenticator: Authenticator::new(clock.clone(), random, metrics.clone(), timeout),
-        plaintext: config.plaintext,
+        transport: config.transport.clone(),
         databases: Arc::clone(&databases),
         sessions: Arc::clone(&sessions),
         cancels: Arc::clone(&cancels),
@@ -547,6 +547,7 @@ fn follow_ports(
                 draining: drain.reason().is_some(),
                 diverged: shipping.borrow().divergence(),
                 epoch,
+                database_errors: errors(&served, &unreached),
                 behind_pooler: behind_pooler(&served, &unreached),
                 unreached,
                 grounds: sessions.grounds(),

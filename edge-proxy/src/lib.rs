@@ -18,3 +18,5 @@ pub mod takeover;
 pub mod telemetry;
 mod thread_number;
 pub mod upstream;
+pub use accept::ClientTransport;
+pub use accept::proxy_protocol::ProxyNetworks;

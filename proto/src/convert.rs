@@ -34,7 +34,7 @@ pub enum ConvertError {
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A number or enum value that this version does not know.
-    #[error("{field} has the unknown value {value}; the sender may be newer than this process")]
+    #[error("{field} {}", unknown_value(*.value))]
     Unknown {
         /// The field's name.
         field: &'static str,
@@ -49,6 +49,14 @@ pub enum ConvertError {
         /// The reason that the value is invalid.
         reason: String,
     },
+}
+
+/// An absent field arrives as 0.
+fn unknown_value(value: i64) -> String {
+    match value {
+        0 => "is required".to_owned(),
+        _ => format!("has the unknown value {value}; the sender may be newer than this process"),
+    }
 }
 
 /// Parses `target_session_attrs`. Older senders leave it empty.
@@ -180,7 +188,7 @@ impl TryFrom<v1::Database> for Database {
             username,
             credential: credential_ref,
             tls,
-            shared_connections,
+            pool_connections_max,
             target_session_attrs,
             label: label_word,
             client_certificate,
@@ -204,6 +212,7 @@ impl TryFrom<v1::Database> for Database {
             tls: match v1::UpstreamTls::try_from(tls) {
                 Ok(v1::UpstreamTls::Disable) => UpstreamTls::Disable,
                 Ok(v1::UpstreamTls::Require) => UpstreamTls::Require,
+                Ok(v1::UpstreamTls::VerifyCa) => UpstreamTls::VerifyCa,
                 Ok(v1::UpstreamTls::VerifyFull) => UpstreamTls::VerifyFull,
                 Ok(v1::UpstreamTls::Unspecified) | Err(_) => {
                     return Err(ConvertError::Unknown {
@@ -212,13 +221,13 @@ impl TryFrom<v1::Database> for Database {
                     });
                 }
             },
-            pooling: match u16::try_from(shared_connections) {
+            pooling: match u16::try_from(pool_connections_max) {
                 Ok(0) => ConnectionPooling::Session,
                 Ok(connections_max) => ConnectionPooling::Transaction { connections_max },
                 Err(_) => {
                     return Err(ConvertError::Unknown {
-                        field: "database.shared_connections",
-                        value: i64::from(shared_connections),
+                        field: "database.pool_connections_max",
+                        value: i64::from(pool_connections_max),
                     });
                 }
             },
@@ -271,10 +280,11 @@ impl From<&Database> for v1::Database {
             tls: match tls {
                 UpstreamTls::Disable => v1::UpstreamTls::Disable,
                 UpstreamTls::Require => v1::UpstreamTls::Require,
+                UpstreamTls::VerifyCa => v1::UpstreamTls::VerifyCa,
                 UpstreamTls::VerifyFull => v1::UpstreamTls::VerifyFull,
             }
             .into(),
-            shared_connections: match pooling {
+            pool_connections_max: match pooling {
                 ConnectionPooling::Session => 0,
                 ConnectionPooling::Transaction { connections_max } => u32::from(*connections_max),
             },

@@ -21,6 +21,7 @@ from .delegation import counted_table, from_lake, post
 pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 PROGRAMS = pathlib.Path(__file__).parent / "programs"
+REDIRECT, OTHER_REDIRECT = "http://127.0.0.1:9/back", "https://editor.example/back"
 # The other scenarios need the suite's own sample tools, MCP sessions, or resources, prompts, logging, completion,
 # sampling or elicitation. Writ has none of those.
 CONFORMANCE_SCENARIOS = ["server-initialize", "ping", "tools-list", "dns-rebinding-protection"]
@@ -119,33 +120,90 @@ def test_a_person_authorizes_confirms_reviews_and_stops_an_agent_in_the_console(
     assert "empty the" not in stranger.content()
 
 
-def test_a_code_works_once_and_only_for_the_request_that_it_was_made_for(dev, chromium):
-    page, redirect, verifier = open_console(dev, chromium, "DEVELOPER"), "http://127.0.0.1:9/back", "v" * 43
-    client = page.request.post("/oauth/register", data={"redirect_uris": [redirect]}).json()["client_id"]
-    challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
-    request = {"response_type": "code", "client_id": client, "redirect_uri": redirect, "code_challenge": challenge,
-               "code_challenge_method": "S256", "resource": dev.env["WRIT_MCP_URL"]}
-    csrf = page.locator("[name=csrf]").first.input_value()
+class OAuthClient:
+    """A registered client, and the browser of its user. A parameter that is changed to `None` is not sent."""
 
-    def consent(csrf=csrf, **changes):
-        form = {"csrf": csrf, "allow": "true", "purpose": "test", "hours": "1"}
-        reply = page.request.post("/oauth/authorize?" + urllib.parse.urlencode({**request, **changes}), form=form)
-        return re.search("code=([^&]+)", reply.headers["refresh"])[1] if reply.ok else None
+    VERIFIER = "v" * 43
 
-    def exchange(code, **changes):
-        form = {"grant_type": "authorization_code", "code": code, "client_id": client, "redirect_uri": redirect, "code_verifier": verifier}
-        return page.request.post("/oauth/token", form={**form, **changes}).json()
+    def __init__(self, dev, page, *redirects):
+        self.page, self.csrf = page, page.locator("[name=csrf]").first.input_value()
+        client = page.request.post("/oauth/register", data={"redirect_uris": list(redirects)}).json()["client_id"]
+        self.common = {"client_id": client, "redirect_uri": redirects[0], "resource": dev.env["WRIT_MCP_URL"]}
+        self.destination = None
 
+    def parameters(self, own, changes):
+        return {name: value for name, value in {**self.common, **own, **changes}.items() if value is not None}
+
+    def consent_url(self, **changes):
+        challenge = base64.urlsafe_b64encode(hashlib.sha256(self.VERIFIER.encode()).digest()).decode().rstrip("=")
+        request = {"response_type": "code", "code_challenge": challenge, "code_challenge_method": "S256"}
+        return "/oauth/authorize?" + urllib.parse.urlencode(self.parameters(request, changes))
+
+    def consent(self, csrf=None, **changes):
+        """Returns the code, or `None` if the request is refused. Sets `destination` to the URL that gets the code."""
+        form = {"csrf": csrf or self.csrf, "allow": "true", "purpose": "test", "hours": "1"}
+        reply = self.page.request.post(self.consent_url(**changes), form=form)
+        if not reply.ok:
+            return None
+        self.destination, code = re.search(r"url=([^?]+).*code=([^&]+)", reply.headers["refresh"]).groups()
+        return code
+
+    def exchange(self, code, **changes):
+        form = {"grant_type": "authorization_code", "code": code, "code_verifier": self.VERIFIER}
+        return self.page.request.post("/oauth/token", form=self.parameters(form, changes)).json()
+
+
+@pytest.fixture(scope="module")
+def page(dev, chromium):
+    return open_console(dev, chromium, "DEVELOPER")
+
+
+def test_a_code_works_once_and_only_for_the_request_that_it_was_made_for(dev, page):
+    client = OAuthClient(dev, page, REDIRECT)
+    consent, exchange = client.consent, client.exchange
     for changes in [{"csrf": "x"}, {"resource": "https://evil.example/mcp"}, {"redirect_uri": "https://evil.example/"}, {"code_challenge_method": "plain"}]:
         assert consent(**changes) is None, changes
     for changes in [{"code_verifier": "w" * 43}, {"client_id": "other"}, {"redirect_uri": "http://127.0.0.1:9/other"}]:
         assert exchange(consent(), **changes)["error"] == "invalid_grant"
-    assert page.request.get(f"/login/link?code={consent()}").status == 403
+    assert page.request.get(f"/login/link?code={consent().rpartition('.')[0]}").status == 403
     link = dev.writ("console", "--print", token="DEVELOPER").stdout.strip()
-    assert exchange(link.split("code=")[1])["error"] == "invalid_grant"
+    assert exchange(link.split("code=")[1] + ".digest")["error"] == "invalid_grant"
     code = consent()
     assert post(dev, exchange(code)["access_token"], "tools/list", {})[0] == 200
     assert exchange(code)["error"] == "invalid_grant"
+
+
+@pytest.mark.parametrize("registered, at_consent, at_exchange", [
+    pytest.param([REDIRECT], {"resource": None}, {"resource": None}, id="no resource"),
+    pytest.param([REDIRECT, OTHER_REDIRECT], {}, {"redirect_uri": None}, id="no redirect_uri in the token request"),
+    pytest.param([REDIRECT], {"redirect_uri": None}, {"redirect_uri": None}, id="no redirect_uri at all"),
+    pytest.param([REDIRECT], {"redirect_uri": None}, {}, id="redirect_uri only in the token request"),
+    pytest.param(["http://127.0.0.1/back"], {"redirect_uri": REDIRECT}, {"redirect_uri": None}, id="another loopback port"),
+    pytest.param(["cursor://editor/back"], {"scope": "openid offline_access"}, {}, id="a private scheme and unknown scopes"),
+])
+def test_an_oauth_request_with_only_one_meaning_gets_a_token(dev, page, registered, at_consent, at_exchange):
+    client = OAuthClient(dev, page, *registered)
+    token = client.exchange(client.consent(**at_consent), **at_exchange)["access_token"]
+    assert client.destination == (at_consent.get("redirect_uri") or registered[0])
+    assert post(dev, token, "tools/list", {})[0] == 200
+
+
+def test_the_consent_page_warns_if_the_client_sends_no_resource(dev, page):
+    client, warning = OAuthClient(dev, page, REDIRECT), "did not name its MCP server"
+    assert warning in page.request.get(client.consent_url(resource=None)).text()
+    assert warning not in page.request.get(client.consent_url()).text()
+
+
+def test_omitting_an_oauth_parameter_skips_no_other_check(dev, page):
+    client = OAuthClient(dev, page, REDIRECT, OTHER_REDIRECT)
+    assert client.consent(redirect_uri=None) is None, "two URIs are registered"
+    assert client.consent(resource=None, redirect_uri="https://evil.example/") is None
+    assert client.consent(resource="/") is None
+    client = OAuthClient(dev, page, REDIRECT)
+    assert client.consent(redirect_uri=None, resource="https://evil.example/mcp") is None
+    assert client.exchange(client.consent(redirect_uri=None), redirect_uri=OTHER_REDIRECT)["error"] == "invalid_grant"
+    assert client.exchange(client.consent(), redirect_uri=None, code_verifier="w" * 43)["error"] == "invalid_grant"
+    assert client.exchange(client.consent() + "x", redirect_uri=None)["error"] == "invalid_grant"
 
 
 def test_client_configurations_contain_no_secret(dev):

@@ -2,10 +2,8 @@
 
 import email
 import email.policy
-import http.server
 import json
 import shutil
-import threading
 
 import pytest
 
@@ -14,6 +12,7 @@ from testkit.cluster import ThreeNodeCluster
 from testkit.dev import until
 
 from .browsing import hold_rule
+from .receivers import Receiver, channels
 
 pytestmark = [pytest.mark.control]
 
@@ -24,37 +23,6 @@ UPDATE = "/* private-comment */ UPDATE products SET title = 'private-literal'"
 @pytest.fixture(scope="module", autouse=True)
 def libraries():
     tools.importable("notifications", "standardwebhooks", "slack-sdk", "aiosmtpd")
-
-
-class Receiver(http.server.ThreadingHTTPServer):
-    """Records each request, and answers with `status`."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_POST(self):
-            status, body = self.server.status, self.rfile.read(int(self.headers["content-length"]))
-            self.server.requests.append({"path": self.path, "headers": dict(self.headers), "body": body, "status": status})
-            self.send_response(status)
-            self.send_header("location", "/redirected")
-            self.end_headers()
-
-        def log_message(self, *_):
-            pass
-
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), self.Handler)
-        self.requests, self.status, self.url = [], 200, f"http://127.0.0.1:{self.server_port}/secret-path"
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-    def accepted(self):
-        return [json.loads(request["body"]) for request in self.requests if request["status"] == 200]
-
-    def wait(self, kind, seconds=20):
-        """Returns the data of the first accepted webhook of this type."""
-        return until(kind, lambda: next((it["data"] for it in self.accepted() if it["type"] == kind), None), seconds)
-
-
-def channels(dev, *args, check=True):
-    return dev.writ("channels", *args, token="ADMIN", check=check)
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ import pytest
 
 from approvals.helpers import approve, refusal, show, wait_for_edge, writ_json
 from console.browsing import open_console, shows
-from console.test_notifications import Receiver
+from console.receivers import Receiver
 from sso.issuer import TokenIssuer, signed
 from sso.people import Employee, Machine, events, logged_in
-from sso.test_scim import principal, provision, scim
+from sso.provisioning import principal, provision, scim
 from testkit import tools
 from testkit.dev import SSN, until
 

@@ -6,7 +6,7 @@ import pytest
 
 from approvals.helpers import approve, refusal, show, wait_for_edge, writ_json
 from console.browsing import open_console, shows
-from console.test_notifications import Receiver
+from console.receivers import Receiver
 from testkit.dev import SSN, until
 
 pytestmark = [pytest.mark.control]
@@ -84,6 +84,13 @@ def test_a_file_is_applied_as_a_whole(dev, tmp_path):
     assert {"user:newcomer", "user:keeper"} <= {it["id"] for it in writ_json(dev, "identities", "list", token="ADMIN")}
 
 
+def test_a_join_token_is_printed_although_the_next_one_waits(dev):
+    command = "join-token", "edge", "lake", "--environment", "prod"
+    approve(dev, dev.requested(*command), "DBA2")
+    done = dev.writ(*command, token="ADMIN", check=False)
+    assert done.stdout.count("writ-join") == 1 and "name only: lake" in done.stderr and "Too few" not in done.stderr, done
+
+
 def test_observe_mode_waits(dev):
     dev.writ("identities", "add", "service:chat", token="ADMIN")
     request = writ_json(dev, "policy", "observe", "service:chat", "--reason", "a test", token="ADMIN")
@@ -119,6 +126,8 @@ def test_the_rule_outlasts_the_second_administrator_until_a_recovery(new_dev, ch
     dev.writ("identities", "disable", "user:dboris", token="ADMIN")
     change = "identities", "groups", "user:dana", "dba"
     assert dev.requested(*change) and dev.requested("cluster", "two-administrators", "off")
+    assert "recover --single-administrator" in refusal(dev, *change, token="ADMIN")
+    assert "fewer than two administrators" in dev.writ("doctor", token="ADMIN", check=False).stdout
     config = dev.work / "control-plane.toml"
     config.write_text(f'data_dir = "{dev.dir}/control-plane"\nlisten = "127.0.0.1:{dev.port_base}"\nhost_names = ["localhost"]\n')
     dev.writ("cluster", "recover", "--single-administrator", "--config", config)

@@ -123,7 +123,8 @@ def test_doctor_checks_the_database_roles(dev):
     until("the sample to be healthy", lambda: problems().keys() == {"control plane", "backup"}, 30, 0.5)
     direct = urllib.parse.urlsplit(dev.env["WRIT_DIRECT_URL"])
     superuser = f"postgresql://postgres:{(dev.dir / 'secrets/postgres.password').read_text()}@{direct.hostname}:{direct.port}/shop"
-    dev.run(["psql", superuser, "-Xc", "ALTER ROLE shop_app SUPERUSER; GRANT SELECT (ssn) ON customers TO shop_restricted"])
+    # The edge would revoke a grant to the role itself before the check.
+    dev.run(["psql", superuser, "-Xc", "ALTER ROLE shop_app SUPERUSER; GRANT SELECT (ssn) ON customers TO PUBLIC"])
     found = until("the edge to see the grant", lambda: "restricted role" in (seen := problems()) and seen, 30, 0.5)
     assert 'ALTER ROLE "shop_app" NOSUPERUSER' in found["database role"]["fix"]
     assert "ssn" in found["restricted role"]["message"]

@@ -1,7 +1,10 @@
 """`writ init`, `writ join` and `writ doctor`, without the package. tests/release runs the same guide under systemd."""
 
+import datetime
 import json
+import re
 import socket
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -80,3 +83,59 @@ def test_a_token_does_not_work_on_another_cluster_at_the_same_address(site):
     impostor.output("writ init control-plane --host cp1.example.org")
     assert "is not the cluster that issued this token" in user.run(f"writ join {invitation}").stderr
     assert "user:admin" in user.output("writ join", input=impostor.output("writ identities invite user:admin"))
+
+
+def listening_ports(machine, service):
+    """Returns the ports in a service's configuration, after connecting to each."""
+    config = tomllib.loads((machine.home / f"root/etc/writ/{service}.toml").read_text())
+    addresses = [value.split(":") for name, value in config.items() if name.endswith("listen")]
+    for host, port in addresses:
+        socket.create_connection((host, port)).close()
+    return {int(port) for _, port in addresses}
+
+
+def test_joining_nodes_inherit_the_ports_of_the_cluster(site):
+    first, base = site("cp1"), site.block
+    first.output(f"writ init control-plane --host cp1.example.org --lake lake.example.org --port-base {base}")
+    first.output("writ environments add prod")
+    tokens = install_guide.JOIN_TOKEN.findall(first.output("writ join-token lake edge edge --environment prod"))
+    site("lake").output(f"writ join {tokens[0]}")
+    site("edge1").output(f"writ join {tokens[1]} --host edge1.example.org")
+    site("edge2").output(f"writ join {tokens[2]} --host edge2.example.org --port-base {base + 10}")
+    assert listening_ports(first, "control-plane") == {base, base + 6, base + 8}
+    assert listening_ports(site("lake"), "lake") == {base + 2, base + 3, base + 7}
+    assert listening_ports(site("edge1"), "edge") == {base + 1, base + 5}
+    assert listening_ports(site("edge2"), "edge") == {base + 11, base + 15}
+    until("the lake to answer", lambda: first.output("writ audit sql 'SELECT 1'"), interval=0.5, ignore=AssertionError)
+
+
+def test_commands_find_the_edge_and_the_lake_on_custom_ports(site):
+    def shows(machine, line, text):
+        until(line, lambda: text in machine.output(line), interval=0.5, ignore=AssertionError)
+
+    server, ada, dana, base = site("writ"), site("ada"), site("dana"), site.block
+    init = f"writ init --host writ.example.org --admin ada --credential shop --port-base {base} --edge-port"
+    assert "is the port of another service" in server.run(f"{init} {base + 3}", site.password).stderr
+    server.output(f"{init} {base + 12}", site.password)
+    assert listening_ports(server, "edge") == {base + 12, base + 5}
+    server.write("writ.yaml", install_guide.block("yaml").replace("dora", "ada"))  # Ada is also a DBA.
+    server.output("writ apply -f writ.yaml")
+    ada.output("writ join", server.output("writ identities invite user:ada"))
+    dana.output("writ join", server.output("writ identities invite user:dana"))
+    shows(dana, "writ connect shop -- -c 'SELECT email FROM customers LIMIT 1'", "***@***.***")
+
+    for machine in server, ada:
+        shows(machine, "writ audit ask readers table=customers", "dana")
+    ada.write("new.cedar", '@id("no-reads") forbid (principal == User::"dana", action == Action::"Read", resource);')
+    assert "no-reads" in ada.run("writ policy plan new.cedar").stdout
+
+    end = datetime.datetime.now(datetime.UTC)
+    until("an anchor", lambda: ada.output("writ evidence anchor"), interval=0.5, ignore=AssertionError)
+    shows(ada, f"writ evidence export --framework soc2 --from {end - datetime.timedelta(days=1):%F} --to {end:%FT%TZ} --out pack", "pack")
+    ada.output(f"writ evidence verify pack --key {server.home}/root/var/lib/writ/lake/keys/checkpoint.pub")
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(dana.run, "writ connect shop -- -c 'ALTER TABLE customers ADD COLUMN nickname text'")
+        [request] = until("the request", lambda: json.loads(ada.output("writ approvals list --json")))
+        until("the table's recent users", lambda: re.search(r"dana: \d+ statement", ada.output(f"writ approvals show {request['id']}")))
+        ada.output(f"writ approvals deny {request['id']} --reason test")

@@ -126,6 +126,12 @@ def unpacked(package):
     return _cached(directory, [package], install)
 
 
+def haproxy():
+    """Returns the path of HAProxy."""
+    debian("liblua5.3-0", "libopentracing-c-wrapper0")
+    return unpacked("haproxy") / "usr/sbin/haproxy"
+
+
 def postgres(major):
     """Installs another major version of the PostgreSQL server and returns its `bin` directory."""
     nodejs()

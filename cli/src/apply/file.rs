@@ -11,7 +11,9 @@ use writ_model::config::{Database, SHARED_CONNECTIONS};
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
-use crate::args::{AddDatabase, LimitedLogins, PoolingMode, StaleBehavior, TlsMode};
+use crate::args::{
+    AddDatabase, LimitedLogins, PoolingMode, ProviderPreset, StaleBehavior, TlsFiles, TlsMode,
+};
 use crate::failure::{Failure, Result, file, with_suggestion};
 
 /// The start of the name of every environment variable that the file may read.
@@ -61,6 +63,13 @@ pub(super) struct EnvironmentSpec {
     pub(super) databases: BTreeMap<String, DatabaseSpec>,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClientCertificateSpec {
+    file: String,
+    key_file: String,
+}
+
 /// The options of `writ databases add`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,9 +84,9 @@ pub(super) struct DatabaseSpec {
     password_vault: Option<String>,
     restricted: Option<LoginSpec>,
     writer: Option<LoginSpec>,
-    client_certificate_file: Option<String>,
-    client_key_file: Option<String>,
+    client_certificate: Option<ClientCertificateSpec>,
     tls: Option<TlsMode>,
+    tls_ca_file: Option<String>,
     target_session_attrs: Option<String>,
     pooling: Option<PoolingMode>,
     connections_max: Option<std::num::NonZeroU16>,
@@ -110,6 +119,11 @@ pub(super) struct ProviderSpec {
     client_secret_env: Option<String>,
     #[serde(default)]
     scopes: Vec<String>,
+    #[serde(default)]
+    omitted_scopes: Vec<String>,
+    #[serde(default)]
+    authorization_parameters: BTreeMap<String, String>,
+    preset: Option<ProviderPreset>,
     name_claim: Option<String>,
     subject_claim: Option<SubjectClaim>,
     groups_claim: Option<String>,
@@ -283,9 +297,6 @@ impl DatabaseSpec {
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         check_one_source([&self.password_file, &self.password_variable, &self.password_vault])?;
-        if self.client_certificate_file.is_some() != self.client_key_file.is_some() {
-            return Err(Failure::usage("set client_certificate_file and client_key_file together"));
-        }
         let roles = self.roles.iter().filter_map(|rule| parsed("role", Some(rule)).transpose());
         let options = AddDatabase {
             name: name.to_owned(),
@@ -304,8 +315,11 @@ impl DatabaseSpec {
             password_variable: self.password_variable.clone(),
             password_vault: parsed("password_vault", self.password_vault.as_ref())?,
             login: self.limited_logins()?,
-            client_certificate_file: self.client_certificate_file.clone(),
-            client_key_file: self.client_key_file.clone(),
+            files: TlsFiles {
+                tls_ca_file: self.tls_ca_file.clone(),
+                client_certificate_file: self.client_certificate.as_ref().map(|it| it.file.clone()),
+                client_key_file: self.client_certificate.as_ref().map(|it| it.key_file.clone()),
+            },
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),
             connections_max: self.connections_max.map_or(SHARED_CONNECTIONS, Into::into),
@@ -330,7 +344,7 @@ impl ProviderSpec {
             std::fs::read_to_string(directory.join(path)).map_err(|error| file(path, error))
         };
         let ca_pem = self.issuer_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
-        Ok(v1::IdentityProvider {
+        let provider = v1::IdentityProvider {
             name: name.to_owned(),
             issuer: Some(v1::TokenIssuer { url: self.issuer.clone(), ca_pem }),
             client_id: self.client_id.clone(),
@@ -344,8 +358,14 @@ impl ProviderSpec {
             name_claim: self.name_claim.clone().unwrap_or_default(),
             groups_claim: self.groups_claim.clone().unwrap_or_else(|| "groups".to_owned()),
             required_claims: self.required_claims.clone(),
-            subject_is_oid: self.subject_claim == Some(SubjectClaim::Oid),
-        })
+            subject_is_oid: self
+                .subject_claim
+                .as_ref()
+                .map_or(self.preset == Some(ProviderPreset::Entra), |it| *it == SubjectClaim::Oid),
+            omitted_scopes: self.omitted_scopes.clone(),
+            authorization_parameters: self.authorization_parameters.clone(),
+        };
+        Ok(crate::commands::identity_providers::with_preset(provider, self.preset))
     }
 }
 

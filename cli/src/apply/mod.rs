@@ -136,7 +136,7 @@ async fn execute(
     (value["applied"], value["epoch"]) = (json!(true), json!(applied.epoch));
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
-        let id = templates::request(settings, admin, (&database, None), &proposal).await.map_err(
+        let id = templates::request(settings, (&database, None), &proposal).await.map_err(
             |failure| {
                 Failure::no(format!(
                     "the other sections are applied, but the {label} was not proposed: {failure}"

@@ -337,6 +337,7 @@ fn providers(
         let v1::TokenIssuer { url, ca_pem } = it.issuer.clone().unwrap_or_default();
         json!({
             "issuer": url, "issuer_ca_file": format!("{} bytes", ca_pem.len()), "client_id": it.client_id,
+            "omitted_scopes": it.omitted_scopes, "authorization_parameters": it.authorization_parameters,
             "scopes": it.scopes, "name_claim": it.name_claim, "groups_claim": it.groups_claim,
             "subject_claim": if it.subject_is_oid { "oid" } else { "sub" }, "required_claims": it.required_claims,
         })

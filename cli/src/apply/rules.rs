@@ -81,8 +81,9 @@ pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) ->
                 .iter()
                 .find(|it| path(it) == *name)
                 .map_or("unclassified", |it| if it.tag.is_empty() { HARMLESS } else { &it.tag });
-            let (label, details) =
-                (format!("tag of {name} in {database}"), vec![format!("{old} → {tag}")]);
+            let label = format!("tag of {name} in {database}");
+            let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
+            let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
             let [schema, relation, column] = parts(name)?;
             let (database, tag) =
                 (database.clone(), if tag == HARMLESS { String::new() } else { tag.clone() });

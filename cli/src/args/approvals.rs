@@ -16,7 +16,7 @@ pub(crate) enum ApprovalsCommand {
     Show {
         /// Request ID, as shown by `writ approvals list`
         id: String,
-        /// Address of the lake's SQL endpoint, to list who used the affected tables
+        /// Address of the lake's SQL endpoint [default: ask the control plane]
         #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
         lake: Option<String>,
     },

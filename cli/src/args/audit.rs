@@ -81,7 +81,7 @@ pub(crate) struct LakeAddress {
     /// Connection URL of the lake's SQL endpoint (libpq format)
     #[arg(long, env = "WRIT_LAKE_URL", hide_env_values = true, value_name = "URL")]
     pub(crate) lake_url: Option<String>,
-    /// Address of the lake's SQL endpoint, used with your token and CA if --lake-url is not set
+    /// Address of the lake's SQL endpoint [default: ask the control plane]
     #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
     pub(crate) lake: Option<String>,
 }

@@ -43,7 +43,7 @@ pub(crate) enum ClusterCommand {
         /// Node ID, as shown by `writ cluster status`
         node: u64,
     },
-    /// Replace the CA and the token-signing key, without downtime
+    /// Replace the CA and the signing keys, without downtime
     ///
     /// All control plane nodes must be running. The previous keys stay trusted for an overlap, so
     /// that existing tokens keep working. Edges and lakes renew their certificates automatically.

@@ -126,17 +126,11 @@ pub(crate) struct AddDatabase {
     pub(crate) password_vault: Option<VaultRef>,
     #[command(flatten)]
     pub(crate) login: LimitedLogins,
-    /// Client certificate to present to the server (PEM file on the edge's machine)
-    #[arg(long, value_name = "FILE", requires = "client_key_file")]
-    pub(crate) client_certificate_file: Option<String>,
-    /// Private key of the client certificate (PEM file on the edge's machine)
-    #[arg(long, value_name = "FILE", requires = "client_certificate_file")]
-    pub(crate) client_key_file: Option<String>,
     /// TLS mode for connections from the edge to the server
-    ///
-    /// To trust a private CA, add `--tag tls_ca_file=FILE` with a PEM file on the edge's machine.
     #[arg(long, default_value = "verify-full")]
     pub(crate) tls: TlsMode,
+    #[command(flatten)]
+    pub(crate) files: TlsFiles,
     /// Connection pooling mode
     #[arg(long, default_value = "session")]
     pub(crate) pooling: PoolingMode,
@@ -152,10 +146,21 @@ pub(crate) struct AddDatabase {
     #[arg(long = "role", value_name = "WHOM=ROLE", conflicts_with_all = ["restricted_username", "writer_username"])]
     pub(crate) roles: Vec<RoleRule>,
     /// Tag that policies can refer to; repeatable
-    ///
-    /// The tag `tls_ca_file` names the CA file for --tls verify-full.
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     pub(crate) tags: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TlsFiles {
+    /// Certificates to trust instead of the system's (PEM file on the edge's machine)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_ca_file: Option<String>,
+    /// Client certificate to present to the server (PEM file on the edge's machine)
+    #[arg(long, value_name = "FILE", requires = "client_key_file")]
+    pub(crate) client_certificate_file: Option<String>,
+    /// Private key of the client certificate (PEM file on the edge's machine)
+    #[arg(long, value_name = "FILE", requires = "client_certificate_file")]
+    pub(crate) client_key_file: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -191,8 +196,10 @@ pub(crate) struct LimitedLogins {
 pub(crate) enum TlsMode {
     /// Do not use TLS
     Disable,
-    /// Use TLS, but do not verify the server's certificate
+    /// Use TLS, and verify the server's certificate only if --tls-ca-file is set
     Require,
+    /// Use TLS, and verify the server's certificate but not its host name
+    VerifyCa,
     /// Use TLS, and verify the server's certificate and host name
     VerifyFull,
 }

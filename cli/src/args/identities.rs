@@ -45,7 +45,7 @@ pub(crate) enum IdentitiesCommand {
         #[arg(long, conflicts_with = "groups")]
         none: bool,
     },
-    /// Invite a user, who then runs `writ login --invitation`
+    /// Invite a user, who then runs `writ join`
     Invite {
         /// User to invite, such as user:dana
         id: String,

@@ -67,6 +67,9 @@ pub(crate) struct AddProvider {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) issuer: IssuerArgs,
+    /// Use the settings that this kind of provider needs
+    #[arg(long)]
+    pub(crate) preset: Option<ProviderPreset>,
     /// Writ's client ID at the provider
     #[arg(long, value_name = "ID")]
     pub(crate) client_id: String,
@@ -76,18 +79,37 @@ pub(crate) struct AddProvider {
     /// Additional scope to request; repeatable
     #[arg(long = "scope", value_name = "SCOPE")]
     pub(crate) scopes: Vec<String>,
+    /// Standard scope not to request: email, profile, offline_access or groups; repeatable
+    #[arg(long = "omit-scope", value_name = "SCOPE")]
+    pub(crate) omitted_scopes: Vec<String>,
+    /// Parameter to add to the browser's authorization request; repeatable
+    #[arg(long = "auth-param", value_name = "NAME=VALUE", value_parser = condition)]
+    pub(crate) authorization_parameters: Vec<(String, String)>,
     /// Claim that names new users [default: a verified email, or preferred_username]
     #[arg(long, value_name = "CLAIM")]
     pub(crate) name_claim: Option<String>,
-    /// Claim that identifies users; use oid for Entra ID
-    #[arg(long, value_name = "CLAIM", default_value = "sub", value_parser = ["sub", "oid"])]
-    pub(crate) subject_claim: String,
-    /// Claim that lists a user's groups
+    /// Claim that identifies users [default: sub, or oid with --preset entra]
+    #[arg(long, value_name = "CLAIM", value_parser = ["sub", "oid"])]
+    pub(crate) subject_claim: Option<String>,
+    /// Claim that lists a user's groups; for a nested one, a path such as realm_access.roles
     #[arg(long, value_name = "CLAIM", default_value = "groups")]
     pub(crate) groups_claim: String,
     /// Admit only users with this claim value; repeatable
     #[arg(long = "require-claim", value_name = "CLAIM=VALUE", value_parser = condition)]
     pub(crate) required_claims: Vec<(String, String)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ProviderPreset {
+    /// Name users by their Okta login, as Okta's SCIM does
+    Okta,
+    /// Identify users by their object ID, and name them by their user principal name
+    Entra,
+    /// Ask for a refresh token in Google's way
+    Google,
+    /// Ask for no offline token, so that a login ends with its Keycloak session
+    Keycloak,
 }
 
 #[derive(Debug, Args)]

@@ -33,7 +33,7 @@ pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{
-    AddDatabase, DatabasesCommand, HardenArgs, LimitedLogins, PoolingMode, TlsMode,
+    AddDatabase, DatabasesCommand, HardenArgs, LimitedLogins, PoolingMode, TlsFiles, TlsMode,
 };
 pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs};
 pub(crate) use edges::{EdgesCommand, JoinTokenArgs};
@@ -41,7 +41,7 @@ pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, 
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
 pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
 pub(crate) use identity_providers::{
-    AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup,
+    AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use policy::{
@@ -99,7 +99,7 @@ pub(crate) enum Command {
     /// The token carries the cluster's address, the fingerprint of its CA and a single-use secret. With
     /// a token for a node, this command also writes the node's configuration and starts it.
     Join(JoinArgs),
-    /// Make environments, databases, groups, identity providers and channels match a file
+    /// Make databases, identities, policy and the rest of the configuration match a file
     ///
     /// Shows the difference first. All changes take effect together, or none does.
     Apply(ApplyArgs),

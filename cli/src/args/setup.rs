@@ -37,6 +37,14 @@ pub(crate) struct MachineArgs {
     /// With localhost or a loopback address, the services accept only local connections.
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
+    /// First of the nine ports that the services use [default: 7400, or the cluster's]
+    ///
+    /// The control plane listens on this port, the edge on the next one, and the lake on the two after that.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65_527))]
+    pub(crate) port_base: Option<u16>,
+    /// Port at which the edge accepts PostgreSQL clients [default: the first port plus 1]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
+    pub(crate) edge_port: Option<u16>,
     /// Name of the edge or lake [default: derived from the host]
     #[arg(long)]
     pub(crate) name: Option<String>,

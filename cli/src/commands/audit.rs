@@ -65,11 +65,22 @@ async fn target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarge
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
         return PgTarget::parse(url);
     }
-    let address = lake.lake.as_deref().ok_or_else(|| {
-        Failure::usage(
-            "the lake's address is not configured: set WRIT_LAKE_URL, or WRIT_LAKE and WRIT_TOKEN",
-        )
-    })?;
+    let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
+        Some(given) => given,
+        None => {
+            crate::client::connect(settings)
+                .await?
+                .who_am_i(writ_proto::v1::Empty {})
+                .await?
+                .into_inner()
+                .lake_address
+        }
+    };
+    if address.is_empty() {
+        return Err(Failure::usage(
+            "the control plane does not know the lake's address; set lake_sql in its configuration, or pass --lake HOST:PORT",
+        ));
+    }
     let (host, port) = address
         .rsplit_once(':')
         .and_then(|(host, port)| Some((host, port.parse().ok()?)))

@@ -65,6 +65,9 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     let _ = client::anonymous(&ClientSettings::of_login(stored.clone())).await;
     match stored.refresh_token {
         Some(_) => crate::output::say!("You are {name}."),
+        None if stored.key.is_some() => crate::output::say!(
+            "You are {name}. This machine stays logged in for 90 days from its invitation."
+        ),
         None => crate::output::say!("You are {name}. The token is valid until {}.", moment(ends)),
     }
     Ok(CommandOutcome::Done)

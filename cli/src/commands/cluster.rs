@@ -134,8 +134,10 @@ async fn set_rule(
     caller: &ClientSettings,
     enabled: bool,
 ) -> Result<CommandOutcome> {
-    let (mut admin, request) =
-        (client::connect(caller).await?, v1::SetAdministratorRuleRequest { enabled });
+    let (mut admin, request) = (
+        client::connect(caller).await?,
+        v1::SetAdministratorRuleRequest { enabled: Some(enabled) },
+    );
     client::once_approved(&mut admin, false, async |admin| {
         admin.set_administrator_rule(request).await
     })

@@ -149,6 +149,8 @@ enum DatabaseReachability {
     By(String),
     /// None of these connected edges has read the catalog yet.
     Not(Vec<String>),
+    /// This edge has failed with this error.
+    Failed(String, String),
     /// The database's address is a connection pooler.
     Pooler,
     /// No edge of the environment is connected.
@@ -160,7 +162,7 @@ impl DatabaseReachability {
     fn by(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
-            Self::Not(_) | Self::Pooler | Self::NoEdge => None,
+            Self::Not(_) | Self::Failed(..) | Self::Pooler | Self::NoEdge => None,
         }
     }
 
@@ -169,7 +171,7 @@ impl DatabaseReachability {
     fn answer(&self) -> CommandOutcome {
         match self {
             Self::By(_) | Self::NoEdge => CommandOutcome::Done,
-            Self::Not(_) | Self::Pooler => CommandOutcome::No,
+            Self::Not(_) | Self::Failed(..) | Self::Pooler => CommandOutcome::No,
         }
     }
 
@@ -177,9 +179,10 @@ impl DatabaseReachability {
         match self {
             Self::By(edge) => format!("{edge} has reached it and is classifying its columns"),
             Self::Not(edges) => format!(
-                "it was NOT reached by {}. The edge's log has the cause: check --host, --port, --username, the password and --tls, then add the database again. A very large catalog may still be loading; `writ edges list` shows when it is done",
+                "it was NOT reached by {}. Check --host, --port and the network. A very large catalog may still be loading; `writ edges list` shows when it is done",
                 edges.join(", ")
             ),
+            Self::Failed(edge, cause) => format!("it was NOT reached by {edge}: {cause}"),
             Self::Pooler => BEHIND_POOLER.to_owned(),
             Self::NoEdge => format!(
                 "the connection was not tested: no edge of {environment} is connected (`writ edges list`)"
@@ -204,7 +207,13 @@ impl DatabaseReachability {
             Some(edge) => Self::By(edge.id.clone()),
             None if edges.is_empty() => Self::NoEdge,
             None if edges.iter().any(met_pooler) => Self::Pooler,
-            None => Self::Not(edges.into_iter().map(|edge| edge.id).collect()),
+            None => {
+                let mut current = edges.iter().filter(|it| it.served_epoch >= epoch);
+                let failed = current.find_map(|it| {
+                    Some(Self::Failed(it.id.clone(), it.database_errors.get(name)?.clone()))
+                });
+                failed.unwrap_or_else(|| Self::Not(edges.into_iter().map(|edge| edge.id).collect()))
+            }
         }
     }
 }
@@ -220,7 +229,9 @@ async fn reach(
     loop {
         let edges = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
         let reach = DatabaseReachability::of(edges, name, environment, epoch);
-        if !matches!(reach, DatabaseReachability::Not(_)) || began.elapsed() > REACH_WITHIN {
+        if !matches!(reach, DatabaseReachability::Not(_) | DatabaseReachability::Failed(..))
+            || began.elapsed() > REACH_WITHIN
+        {
             return Ok(reach);
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -251,6 +262,7 @@ fn row(database: v1::Database) -> Value {
     let tls = match database.tls() {
         v1::UpstreamTls::Disable => "disable",
         v1::UpstreamTls::Require => "require",
+        v1::UpstreamTls::VerifyCa => "verify-ca",
         v1::UpstreamTls::VerifyFull => "verify-full",
         // Only administrators receive the TLS mode.
         v1::UpstreamTls::Unspecified => "",
@@ -266,7 +278,7 @@ fn row(database: v1::Database) -> Value {
         username,
         credential: _,
         tls: _,
-        shared_connections,
+        pool_connections_max,
         target_session_attrs,
         label,
         client_certificate: _,
@@ -274,11 +286,11 @@ fn row(database: v1::Database) -> Value {
         restricted,
         writer,
     } = database;
-    let pooling = if shared_connections == 0 { "session" } else { "transaction" };
+    let pooling = if pool_connections_max == 0 { "session" } else { "transaction" };
     json!({
         "name": name, "environment": environment, "owner": owner, "tags": tags, "host": host,
         "port": port, "dbname": dbname, "username": username, "tls": tls,
-        "pooling": pooling, "shared_connections": shared_connections,
+        "pooling": pooling, "pool_connections_max": pool_connections_max,
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
         "restricted_username": restricted.map(|login| login.username),
         "writer_username": writer.map(|login| login.username),
@@ -346,11 +358,12 @@ impl LoginOptions {
 
 /// Converts the options of a database to its message.
 pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
-    let certificate = add.client_certificate_file.zip(add.client_key_file);
+    let certificate = add.files.client_certificate_file.zip(add.files.client_key_file);
     let [restricted, writer] = LoginOptions::of(add.login);
     let tls = match add.tls {
         TlsMode::Disable => v1::UpstreamTls::Disable,
         TlsMode::Require => v1::UpstreamTls::Require,
+        TlsMode::VerifyCa => v1::UpstreamTls::VerifyCa,
         TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
     Ok(v1::Database {
@@ -358,7 +371,10 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
         name: add.name,
         environment: add.environment,
         owner: add.owner,
-        tags: tags(&add.tags)?,
+        tags: tags(&add.tags)?
+            .into_iter()
+            .chain(add.files.tls_ca_file.map(|it| (writ_model::config::CA_FILE_TAG.to_owned(), it)))
+            .collect(),
         host: add.host,
         port: add.port.into(),
         username: add.username,
@@ -366,7 +382,7 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
         restricted: restricted.complete("restricted")?,
         writer: writer.complete("writer")?,
         tls: tls.into(),
-        shared_connections: match add.pooling {
+        pool_connections_max: match add.pooling {
             PoolingMode::Session => 0,
             PoolingMode::Transaction => add.connections_max.into(),
         },

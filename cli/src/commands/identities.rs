@@ -22,7 +22,7 @@ pub(crate) fn invited(format: OutputFormat, issuer: &ClientSettings, reply: v1::
     let value = json!({ "invitation": invitation.text, "name": name, "expires_at": ends });
     sentence(format, &invitation.text, &value);
     eprintln!(
-        "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ login --invitation` and pastes it."
+        "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ join` and pastes it."
     );
 }
 

@@ -9,7 +9,9 @@ use writ_proto::v1::trust::Kind;
 
 use super::auth::paste;
 use super::databases::done;
-use crate::args::{AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup};
+use crate::args::{
+    AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
+};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::{sentence, whole_rows};
@@ -92,7 +94,7 @@ pub(crate) fn add(kind: Kind) -> Change {
 
 fn add_provider(args: AddProvider) -> Result<Change> {
     let client_secret = args.client_secret_stdin.then(|| paste("client secret")).transpose()?;
-    Ok(add(Kind::Provider(v1::IdentityProvider {
+    let provider = v1::IdentityProvider {
         name: args.name,
         issuer: Some(issuer(args.issuer)?),
         client_id: args.client_id,
@@ -100,9 +102,37 @@ fn add_provider(args: AddProvider) -> Result<Change> {
         scopes: args.scopes,
         name_claim: args.name_claim.unwrap_or_default(),
         groups_claim: args.groups_claim,
-        subject_is_oid: args.subject_claim == "oid",
+        subject_is_oid: args
+            .subject_claim
+            .map_or(args.preset == Some(ProviderPreset::Entra), |it| it == "oid"),
+        omitted_scopes: args.omitted_scopes,
+        authorization_parameters: conditions(args.authorization_parameters)?,
         required_claims: conditions(args.required_claims)?,
-    })))
+    };
+    Ok(add(Kind::Provider(with_preset(provider, args.preset))))
+}
+
+/// Fills in the settings of `preset` that `provider` leaves open.
+pub(crate) fn with_preset(
+    mut provider: v1::IdentityProvider,
+    preset: Option<ProviderPreset>,
+) -> v1::IdentityProvider {
+    match preset {
+        Some(ProviderPreset::Okta | ProviderPreset::Entra) if provider.name_claim.is_empty() => {
+            provider.name_claim = "preferred_username".to_owned()
+        }
+        Some(ProviderPreset::Google) => {
+            for (name, value) in [("access_type", "offline"), ("prompt", "consent")] {
+                provider
+                    .authorization_parameters
+                    .entry(name.to_owned())
+                    .or_insert(value.to_owned());
+            }
+        }
+        Some(ProviderPreset::Keycloak) => provider.omitted_scopes.push("offline_access".to_owned()),
+        Some(ProviderPreset::Okta | ProviderPreset::Entra) | None => {}
+    }
+    provider
 }
 
 fn add_workload(args: AddWorkload) -> Result<Change> {
@@ -125,7 +155,7 @@ fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> 
     let mut conditions = BTreeMap::new();
     for (claim, value) in pairs {
         if conditions.insert(claim.clone(), value).is_some() {
-            return Err(Failure::usage(format!("claim {claim} is given twice; give it one value")));
+            return Err(Failure::usage(format!("{claim} is given twice; give it one value")));
         }
     }
     Ok(conditions)
@@ -150,9 +180,13 @@ fn row(trust: v1::Trust) -> Value {
                 ("names from", provider.name_claim, ""),
                 ("subject from", if provider.subject_is_oid { "oid" } else { "" }.to_owned(), ""),
                 ("scopes", provider.scopes.join(" "), ""),
+                ("omitted scopes", provider.omitted_scopes.join(" "), ""),
             ];
             let custom = custom.into_iter().filter(|(_, value, default)| value != default);
             details.extend(custom.map(|(label, value, _)| format!("{label} {value:?}")));
+            details.extend(
+                required(provider.authorization_parameters).map(|it| format!("parameter {it}")),
+            );
             details.extend(required(provider.required_claims));
             ("provider", provider.name, details.join(", "))
         }

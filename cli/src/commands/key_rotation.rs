@@ -17,7 +17,7 @@ pub(super) async fn rotate(
     let request = v1::RotateKeysRequest { overlap_ms, force };
     let keys = client::cluster(settings).await?.rotate_keys(request).await?.into_inner();
     let text = format!(
-        "The CA and the token-signing key are replaced. The previous ones stay trusted until {}.
+        "The CA and the signing keys are replaced. The previous ones stay trusted until {}.
 Control plane nodes that have the new keys: {}.{}
 
 Next steps:

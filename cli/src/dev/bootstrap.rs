@@ -174,7 +174,7 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         tags: target
             .ca
             .iter()
-            .map(|ca| ("tls_ca_file".to_owned(), ca.display().to_string()))
+            .map(|ca| (writ_model::config::CA_FILE_TAG.to_owned(), ca.display().to_string()))
             .collect(),
         host: target.host,
         port: target.port.into(),
@@ -182,7 +182,7 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         username: target.user,
         credential: Some(in_file(&password_file)),
         tls: tls.into(),
-        shared_connections: 0,
+        pool_connections_max: 0,
         target_session_attrs: String::new(),
         label: String::new(),
         client_certificate: None,
@@ -207,20 +207,24 @@ pub(super) fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
         (Some("require"), None) => Some(v1::UpstreamTls::Require),
         (None | Some("prefer" | "allow"), None) => None,
         // With a root certificate, libpq treats the other modes as verify-ca.
+        (None | Some("verify-ca" | "require" | "prefer" | "allow"), Some(root))
+            if root != "system" =>
+        {
+            Some(v1::UpstreamTls::VerifyCa)
+        }
         (Some("verify-ca"), _) | (None | Some("require" | "prefer" | "allow"), Some(_)) => {
             return Err(Failure::usage(
-                "the edge cannot verify a certificate without its host name, as --database-url asks; \
-                 use sslmode=verify-full, or sslmode=require without sslrootcert",
+                "--database-url names no CA file; add sslrootcert=FILE, or use sslmode=verify-full",
             ));
         }
         (Some(mode), _) => {
             return Err(Failure::usage(format!(
-                "unknown sslmode \"{mode}\" in --database-url; use verify-full, require, prefer or disable"
+                "unknown sslmode \"{mode}\" in --database-url; use verify-full, verify-ca, require, prefer or disable"
             )));
         }
     };
     url.set_query(Some("sslmode=disable"));
-    let root = root.filter(|root| root != "system" && tls == Some(v1::UpstreamTls::VerifyFull));
+    let root = root.filter(|root| root != "system" && tls != Some(v1::UpstreamTls::Disable));
     let ca =
         root.map(|root| std::path::absolute(&root).map_err(|error| file(root.as_ref(), error)));
     Ok((PgTarget { ca: ca.transpose()?, ..PgTarget::parse(url.as_str())? }, tls))
@@ -286,7 +290,11 @@ mod tests {
         assert_eq!(tls("?sslmode=disable").expect("a URL"), Some(v1::UpstreamTls::Disable));
         assert_eq!(tls("?sslmode=require").expect("a URL"), Some(v1::UpstreamTls::Require));
         assert_eq!(tls("?sslmode=verify-full").expect("a URL"), Some(v1::UpstreamTls::VerifyFull));
-        for query in ["?sslmode=verify-ca", "?sslmode=require&sslrootcert=ca.pem", "?sslmode=on"] {
+        assert_eq!(
+            tls("?sslmode=require&sslrootcert=ca.pem").expect("a URL"),
+            Some(v1::UpstreamTls::VerifyCa)
+        );
+        for query in ["?sslmode=verify-ca", "?sslmode=require&sslrootcert=system", "?sslmode=on"] {
             assert!(tls(query).is_err(), "{query} must not be weakened");
         }
         let private_ca = theirs("postgresql://u:p@h:1/d?sslmode=verify-full&sslrootcert=/ca.pem");

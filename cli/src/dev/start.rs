@@ -304,6 +304,7 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         spool_bytes_max: 1024 * 1024 * 1024,
         metrics_listen: Some(choices.metrics(Plane::Edge)),
         plaintext: false,
+        proxy_protocol_networks: Vec::new(),
         sessions_max: 10_000,
         drain_seconds: 10,
         flush_seconds: 0,

@@ -126,7 +126,7 @@ pub(super) fn check_certificates(
             "Unless you have erased that disk, run `writ cluster rotate-keys`.",
         );
     }
-    report.otherwise_ok(CHECK, "all are valid and are being renewed");
+    report.otherwise_ok(CHECK, "those of the CA, the edges and the lake are valid");
 }
 
 pub(super) fn check_clocks(
@@ -218,6 +218,30 @@ pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply)
         at if at < status.now_micros - 2 * DAY_MICROS => report.warn(CHECK, last, fix),
         _ => report.otherwise_ok(CHECK, last),
     }
+}
+
+/// Reports the states that only a command on a control plane machine ends.
+pub(super) fn check_recovery(report: &mut Report, status: &v1::ClusterStatusReply) {
+    if status.restore_undeclared {
+        let fix = "If you started the control plane from an older copy, run `writ cluster declare-restore` on its machines. Otherwise rotate the keys and remove the node.";
+        report.fail(
+            "restore",
+            "a node has a newer configuration than the control plane, and gets no updates",
+            fix,
+        );
+    }
+    if status.two_administrators && status.administrators < 2 {
+        let fix = "On a control plane machine, run `writ cluster recover USER` to invite the other one again, or `writ cluster recover --single-administrator`.";
+        report.fail(
+            "administrators",
+            "the two-administrator rule is on, but fewer than two administrators can log in",
+            fix,
+        );
+    }
+    report.otherwise_ok(
+        "administrators",
+        crate::commands::cluster::describe_rule(status.two_administrators),
+    );
 }
 
 #[cfg(test)]

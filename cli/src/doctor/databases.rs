@@ -114,9 +114,14 @@ fn serving_edge<'a>(
     for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
         let fix = match edge.behind_pooler.contains(&database.name) {
             true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER}."),
-            false => "Check the host, the password file, `tls` and pg_hba.conf. On the edge, `journalctl -u writ-edge` has the error.".to_owned(),
+            false => "Check the host, the password file, `tls` and pg_hba.conf.".to_owned(),
         };
-        report.fail(REACHED, format!("{} has not reached {name}", edge.id), fix);
+        let cause = edge
+            .database_errors
+            .get(&database.name)
+            .map(|it| format!(": {it}"))
+            .unwrap_or_default();
+        report.fail(REACHED, format!("{} has not reached {name}{cause}", edge.id), fix);
     }
     edges()
         .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))

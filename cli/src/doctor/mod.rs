@@ -3,6 +3,7 @@
 mod cluster;
 mod databases;
 pub(crate) mod machine;
+mod web;
 
 use serde_json::{Value, json};
 use writ_proto::v1;
@@ -123,13 +124,12 @@ async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result
     cluster::check_nodes(report, &nodes);
     machine::check_reachability(report, &status, &nodes.edges).await;
     cluster::check_certificates(report, &status, &nodes.edges, machine::ca_expiry(settings.ca()?));
+    let mcp_servers = admin.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
+    web::check_certificates(report, &status, &mcp_servers).await;
     cluster::check_clocks(report, &status, &nodes.edges, local_now);
     cluster::check_audit(report, &status, &nodes.edges);
     cluster::check_backup(report, &status);
-    report.otherwise_ok(
-        "administrators",
-        crate::commands::cluster::describe_rule(status.two_administrators),
-    );
+    cluster::check_recovery(report, &status);
     let environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     databases::check_environments(report, &environments);
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;

@@ -159,6 +159,9 @@ pub(crate) struct EdgeFile {
     /// Allows clients to connect without TLS. Intended for benchmarks on loopback.
     #[serde(default)]
     pub(crate) plaintext: bool,
+    /// The networks of the load balancers that send a PROXY header.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) proxy_protocol_networks: Vec<String>,
     /// Maximum number of concurrent sessions.
     #[serde(default = "sessions_max")]
     pub(crate) sessions_max: usize,

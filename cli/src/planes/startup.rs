@@ -162,6 +162,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
+    let proxies = writ_edge_proxy::ProxyNetworks::parse(&file.proxy_protocol_networks);
     let config = EdgeProcessConfig {
         traces,
         mcp,
@@ -176,7 +177,10 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         lake_ingest: file.lake_ingest,
         spool_bytes_max: file.spool_bytes_max,
         metrics_listen: file.metrics_listen,
-        plaintext: file.plaintext,
+        transport: writ_edge_proxy::ClientTransport {
+            plaintext: file.plaintext,
+            proxies: proxies.map_err(Failure::usage)?,
+        },
         sessions_max: file.sessions_max,
         restart: RestartConfig {
             take_over: file.take_over,

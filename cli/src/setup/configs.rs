@@ -4,13 +4,19 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::layout;
 use super::token::ClusterToken;
-use crate::args::Plane;
+use crate::args::{MachineArgs, Plane};
 
-const CONTROL_PLANE_PORT: u16 = 7400;
-const EDGE_PORT: u16 = 7401;
-pub(super) const LAKE_INGEST_PORT: u16 = 7402;
-pub(super) const LAKE_SQL_PORT: u16 = 7403;
-const CONSOLE_PORT: u16 = 7408;
+const PORT_BASE: u16 = 7400;
+/// The offsets from the first port, which is the control plane's.
+const EDGE: u16 = 1;
+pub(super) const LAKE_INGEST: u16 = 2;
+pub(super) const LAKE_SQL: u16 = 3;
+const CONSOLE: u16 = 8;
+
+/// Returns the port at `offset` from the machine's first one.
+pub(super) fn port(machine: &MachineArgs, offset: u16) -> u16 {
+    machine.port_base.unwrap_or(PORT_BASE).saturating_add(offset)
+}
 
 /// A configuration file under construction, with the addresses that it listens on.
 pub(super) struct NewConfig {
@@ -23,7 +29,8 @@ pub(super) struct NewConfig {
 
 impl NewConfig {
     /// Starts a file with the options that do not depend on the cluster.
-    pub(super) fn new(plane: Plane, host: &str) -> Self {
+    pub(super) fn new(plane: Plane, host: &str, machine: &MachineArgs) -> Self {
+        let port = |offset| port(machine, offset);
         let address =
             if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
         let name = plane.name();
@@ -41,21 +48,25 @@ impl NewConfig {
         config.set("host_names", vec![host]);
         let metrics_port = match plane {
             Plane::Edge => {
-                config.listen("listen", EDGE_PORT, Ipv4Addr::UNSPECIFIED);
+                config.listen(
+                    "listen",
+                    machine.edge_port.unwrap_or(port(EDGE)),
+                    Ipv4Addr::UNSPECIFIED,
+                );
                 config.set("credentials_dir", layout::credentials_dir().display().to_string());
                 config.set("flush_seconds", 5);
-                7405
+                port(5)
             }
             Plane::ControlPlane => {
-                config.listen("listen", CONTROL_PLANE_PORT, Ipv4Addr::UNSPECIFIED);
+                config.listen("listen", port(0), Ipv4Addr::UNSPECIFIED);
                 config.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
-                config.listen("console_listen", CONSOLE_PORT, Ipv4Addr::LOCALHOST);
-                7406
+                config.listen("console_listen", port(CONSOLE), Ipv4Addr::LOCALHOST);
+                port(6)
             }
             Plane::Lake => {
-                config.listen("ingest_listen", LAKE_INGEST_PORT, Ipv4Addr::UNSPECIFIED);
-                config.listen("sql_listen", LAKE_SQL_PORT, Ipv4Addr::UNSPECIFIED);
-                7407
+                config.listen("ingest_listen", port(LAKE_INGEST), Ipv4Addr::UNSPECIFIED);
+                config.listen("sql_listen", port(LAKE_SQL), Ipv4Addr::UNSPECIFIED);
+                port(7)
             }
         };
         config.text +=

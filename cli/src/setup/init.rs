@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use writ_proto::v1;
 
-use super::configs::{LAKE_INGEST_PORT, LAKE_SQL_PORT, NewConfig};
+use super::configs::{LAKE_INGEST, LAKE_SQL, NewConfig, port};
 use super::join;
 use super::machine::{self, PendingSetup};
 use super::token::{ClusterToken, IssuedToken};
@@ -38,7 +38,21 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     if shares_host {
         config.set("shares_host", true);
     }
-    let others: Vec<NewConfig> = others.iter().map(|plane| NewConfig::new(*plane, &host)).collect();
+    let others: Vec<NewConfig> =
+        others.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
+    if args.machine.edge_port.is_some_and(|edge| {
+        others
+            .iter()
+            .chain([&config])
+            .flat_map(|it| &it.listeners)
+            .filter(|it| it.port() == edge)
+            .count()
+            > 1
+    }) {
+        return Err(Failure::usage(
+            "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
+        ));
+    }
     std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim(config))?;
     if args.plane.is_none() {
         setup.store_credentials(&credentials)?;
@@ -82,9 +96,9 @@ fn keep_earlier_login() -> Result<()> {
 fn control_plane_config(host: &str, args: &InitArgs) -> Result<(NewConfig, bool)> {
     let lake = args.lake.clone().unwrap_or_else(|| host.to_owned());
     let lake = machine::host(&MachineArgs { host: Some(lake), ..args.machine.clone() })?;
-    let mut config = NewConfig::new(Plane::ControlPlane, host);
-    config.set("lake_ingest", format!("{lake}:{LAKE_INGEST_PORT}"));
-    config.set("lake_sql", format!("{lake}:{LAKE_SQL_PORT}"));
+    let mut config = NewConfig::new(Plane::ControlPlane, host, &args.machine);
+    config.set("lake_ingest", format!("{lake}:{}", port(&args.machine, LAKE_INGEST)));
+    config.set("lake_sql", format!("{lake}:{}", port(&args.machine, LAKE_SQL)));
     config.set("first_admin", args.admin.strip_prefix("user:").unwrap_or(&args.admin));
     Ok((config, lake == host || args.plane.is_none()))
 }

@@ -47,8 +47,13 @@ pub(super) async fn set_up_node(
             "{host} does not resolve; give --host a name at which all nodes, including this one, reach this machine"
         )));
     }
+    let ingest_port =
+        token.cluster.lake_ingest.rsplit(':').next().and_then(|it| it.parse::<u16>().ok());
+    let port_base =
+        args.port_base.or(ingest_port.and_then(|it| it.checked_sub(super::configs::LAKE_INGEST)));
+    let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
-    let (config, mut setup) = (NewConfig::new(plane, &host), PendingSetup::default());
+    let (config, mut setup) = (NewConfig::new(plane, &host, args), PendingSetup::default());
     setup.claim(&config)?;
     if plane == Plane::Edge {
         setup.store_credentials(&credentials)?;

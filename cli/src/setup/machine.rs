@@ -105,7 +105,7 @@ impl PendingSetup {
         for address in &config.listeners {
             TcpListener::bind(address).map_err(|error| {
                 let port = address.port();
-                Failure::no(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it)"))
+                Failure::no(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"))
             })?;
         }
         self.create_directory(&data_dir, 0o700)?;

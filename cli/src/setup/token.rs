@@ -147,22 +147,30 @@ pub(crate) async fn print_join_tokens(
     if !args.replace.is_empty() && !matches!(args.kinds[..], [Plane::Edge | Plane::Lake]) {
         return Err(Failure::usage("--replace needs exactly one kind, edge or lake"));
     }
-    let mut tokens = Vec::new();
+    // Each token may need its own approval, so a failure must not lose the earlier ones.
+    let (mut tokens, mut outcome) = (Vec::new(), Ok(()));
+    let is_json_list = args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json;
     for plane in &args.kinds {
-        tokens.push((plane.name(), IssuedToken::for_node(settings, *plane, args).await?));
+        outcome = IssuedToken::for_node(settings, *plane, args).await.map(|it| tokens.push(it));
+        let (Ok(()), Some(token)) = (&outcome, tokens.last()) else { break };
+        match args.kinds.len() {
+            1 => sentence(settings.format, &token.text, &token.to_json()),
+            _ if is_json_list => {}
+            _ => crate::output::say!("# {}\n{}\n", plane.name(), token.text),
+        }
     }
-    if let [(_, only)] = &tokens[..] {
-        sentence(settings.format, &only.text, &only.to_json());
-    } else {
-        let lines: Vec<String> =
-            tokens.iter().map(|(kind, token)| format!("# {kind}\n{}\n", token.text)).collect();
-        sentence(
-            settings.format,
-            &lines.join("\n"),
-            &tokens.iter().map(|(_, token)| token.to_json()).collect(),
-        );
+    if is_json_list && !tokens.is_empty() {
+        sentence(settings.format, "", &tokens.iter().map(IssuedToken::to_json).collect());
     }
-    let until = tokens.first().map(|(_, token)| token.expires_at()).unwrap_or_default();
+    if outcome.is_err() && !tokens.is_empty() {
+        let missing: Vec<_> = args.kinds.iter().skip(tokens.len()).map(|it| it.name()).collect();
+        note(&format!(
+            "Keep these tokens. When you run the command again, name only: {}",
+            missing.join(" ")
+        ));
+    }
+    outcome?;
+    let until = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
     note(&format!("Run `writ join TOKEN` on the new machine. A token works once, until {until}."));
     Ok(CommandOutcome::Done)
 }

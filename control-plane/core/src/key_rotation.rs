@@ -1,4 +1,4 @@
-//! Rotation of the CA and the token-signing key (C6).
+//! Rotation of the CA and the signing keys (C6).
 //!
 //! The log holds only public facts about keys. A rotation has three steps:
 //!

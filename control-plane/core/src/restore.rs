@@ -16,8 +16,8 @@ const NODES_ARE_HEARD_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The reason recorded for approvals that a restore cancels.
 const REASON: &str = "the control plane was restored from an older copy; ask again";
 
-/// The problem that the cluster's status shows until a restore is declared. The log stores this text, and `was_restored`
-/// compares it.
+/// The problem that the cluster's status shows until a restore is declared. The log stores this text, and the state
+/// machine compares it.
 pub const UNDECLARED: &str = "a node has a newer configuration than this log, and gets no updates; if you started the control plane from an older copy, run `writ cluster declare-restore` on its machines; otherwise rotate the keys and remove the node";
 
 /// The configuration version that a node has proved it holds.
@@ -70,6 +70,12 @@ pub fn needs_declaration(state: &ControlState, at: Timestamp, held: HeldConfigVe
     is_news(state, at, held) && lately(state, at).is_none()
 }
 
+/// Returns true while a node that is ahead of the log waits for a declared restore.
+#[must_use]
+pub fn is_undeclared(state: &ControlState) -> bool {
+    state.log.node_ahead.as_ref().is_some_and(|it| state.nodes.contains_key(it))
+}
+
 /// Returns the events for the first sign that the log is an older copy. They only reduce access.
 pub(crate) fn node_ahead(
     state: &ControlState,
@@ -82,7 +88,7 @@ pub(crate) fn node_ahead(
     match is_declared {
         _ if !needs_declaration(state, at, held) => Vec::new(),
         true => restored(state),
-        false if state.log.diverged.as_deref() == Some(UNDECLARED) => Vec::new(),
+        false if is_undeclared(state) => Vec::new(),
         false => [reported].into_iter().chain(given_ends(state)).collect(),
     }
 }
@@ -123,7 +129,7 @@ pub(crate) fn unused_secrets_end(state: &ControlState) -> Vec<Event> {
 pub(crate) fn was_restored(state: &mut ControlState, at: Timestamp) {
     // These invitations may have been used since the backup.
     state.log.nodes.invitations = PersistentMap::default();
-    state.log.diverged.take_if(|reason| reason == UNDECLARED);
+    state.log.node_ahead = None;
     state.log.lost = Some(LostEvents { event: EventSeq(0), since: at });
 }
 

@@ -43,6 +43,9 @@ pub struct LogStatus {
     pub at: Timestamp,
     /// The latest report that the lake holds events from a different copy of this log.
     pub diverged: Option<String>,
+    /// The node that proved a newer configuration, until a restore is declared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_ahead: Option<EdgeId>,
     /// The events lost when the log was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostEvents>,

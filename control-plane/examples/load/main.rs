@@ -246,7 +246,7 @@ async fn fill_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()> {
             statement_text: format!("DELETE FROM orders WHERE customer = {number}"),
             approvers: vec!["dba".into()],
             quorum: 1,
-            expires_ms: 24 * 3_600_000,
+            timeout_ms: 24 * 3_600_000,
             reason: "changes many rows".into(),
             rules: vec!["default.hold".into()],
             binding_digest: vec![3; 32],

@@ -250,9 +250,22 @@ impl<'c> AsyncHttpClient<'c> for IssuerClient {
         Box::pin(async move {
             let request =
                 request.try_into().map_err(|error| self.unavailable(&error_chain(&error)))?;
-            self.send(request).await
+            Ok(self.send(request).await?.map(with_numbers))
         })
     }
+}
+
+/// Converts the durations in an OAuth response to numbers. Some of Microsoft's endpoints send them as strings.
+fn with_numbers(body: Vec<u8>) -> Vec<u8> {
+    let Ok(mut fields) = serde_json::from_slice::<serde_json::Map<_, _>>(&body) else {
+        return body;
+    };
+    for name in ["expires_in", "interval"] {
+        if let Some(seconds) = fields.get(name).and_then(|it| it.as_str()?.parse::<u64>().ok()) {
+            fields.insert(name.to_owned(), seconds.into());
+        }
+    }
+    serde_json::to_vec(&fields).unwrap_or(body)
 }
 
 fn unavailable(issuer: &str, reason: &str) -> LoginError {

@@ -18,13 +18,11 @@ use oauth2::{
 use serde::{Deserialize, Serialize};
 use writ_control_core::federation::IdentityProvider;
 use writ_control_core::federation::claims::Claims;
+use writ_control_core::federation::trust::USUAL_SCOPES;
 use writ_model::Timestamp;
 
 use super::LoginError;
 use super::issuers::{IssuerClient, IssuerMetadata};
-
-/// The scopes that are requested if the provider lists them.
-const USUAL_SCOPES: [&str; 4] = ["email", "profile", "offline_access", "groups"];
 
 /// The field that OpenID Connect adds to an OAuth token response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -105,7 +103,10 @@ impl OidcClient {
             Some(offered) => offered.iter().any(|offered| offered == scope),
             None => *scope != "groups",
         };
-        let usual = USUAL_SCOPES.into_iter().filter(is_offered);
+        let usual = USUAL_SCOPES
+            .into_iter()
+            .filter(is_offered)
+            .filter(|scope| self.provider.settings.omitted_scopes.iter().all(|it| it != scope));
         let extra = self.provider.settings.scopes.iter().map(String::as_str);
         ["openid"].into_iter().chain(usual).chain(extra).map(|s| Scope::new(s.to_owned())).collect()
     }
@@ -127,8 +128,15 @@ impl OidcClient {
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&flow.verifier))
             .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect.clone()))
             .add_extra_param("nonce", flow.nonce.clone());
+        let mut parameters = self.provider.settings.authorization_parameters.clone();
         if fresh {
-            request = request.add_extra_param("prompt", "login").add_extra_param("max_age", "0");
+            parameters.extend(
+                [("prompt", "login"), ("max_age", "0")]
+                    .map(|(name, value)| (name.to_owned(), value.to_owned())),
+            );
+        }
+        for (name, value) in parameters {
+            request = request.add_extra_param(name, value);
         }
         (request.url().0.into(), flow)
     }

@@ -173,6 +173,7 @@ impl FederationService {
                 .ok_or_else(ScimError::unauthorized)?;
             let reader = DirectoryReader {
                 directory: &provider.directory,
+                principals: &state.principals,
                 base_url: &base_url,
                 format_time,
             };

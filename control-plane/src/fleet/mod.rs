@@ -67,6 +67,7 @@ impl ProcessReport {
             epoch,
             unreached,
             behind_pooler,
+            database_errors,
             grounds: _,
             port,
             last_gap_micros,
@@ -89,6 +90,7 @@ impl ProcessReport {
                 epoch,
                 unreached,
                 behind_pooler,
+                database_errors,
                 grounds: Vec::new(),
                 port,
                 mcp_url,
@@ -309,6 +311,7 @@ impl FleetTracker {
                 diverged: said.heartbeat.diverged,
                 served_epoch: said.heartbeat.epoch,
                 unreachable_databases: said.heartbeat.unreached,
+                database_errors: said.heartbeat.database_errors,
                 behind_pooler: said.heartbeat.behind_pooler,
             }
         });
@@ -368,6 +371,8 @@ impl NodeReporter<'_> {
             names.truncate(UNREACHED_MAX);
             names.iter_mut().for_each(|name| *name = shortened(name));
         }
+        heartbeat.database_errors.retain(|name, _| heartbeat.unreached.contains(name));
+        heartbeat.database_errors.values_mut().for_each(|it| *it = shortened(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
         let clock_ahead_ms = reported.map_or(0, |at| at.saturating_sub(now.0) / 1_000);
         self.says(now, |said| (said.heartbeat, said.clock_ahead_ms) = (heartbeat, clock_ahead_ms));

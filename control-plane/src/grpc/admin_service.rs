@@ -66,6 +66,7 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let caller = auth::caller(&request)?;
         Ok(Response::new(v1::WhoAmIReply {
+            lake_address: self.local.lake_sql.clone().unwrap_or_default(),
             principal: Some((&caller.actor().principal).into()),
             on_behalf_of: caller.actor().chain_ids().map(ToString::to_string).collect(),
             token_expires_at_micros: caller.token_expires_at().0,
@@ -352,10 +353,14 @@ impl AdminService for AdminHandler {
 
     async fn list_edges(
         &self,
-        _: Request<v1::Empty>,
+        request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListEdgesReply>, Status> {
         let state = self.leader.state();
-        let edges = self.fleet.list(&state);
+        let mut edges = self.fleet.list(&state);
+        // The errors name hosts, roles and files.
+        if !state.is_member(auth::caller(&request)?.id(), &[writ_control_core::GROUP_ADMINS]) {
+            edges.iter_mut().for_each(|it| it.database_errors.clear());
+        }
         Ok(Response::new(v1::ListEdgesReply { edges, epoch: state.epoch.0 }))
     }
 
@@ -400,7 +405,15 @@ impl AdminService for AdminHandler {
             let name = environment.name.as_str();
             all || databases.iter().any(|database| database.environment == name)
         };
-        let environments = state.environments.values().filter(seen).map(Into::into).collect();
+        let environments = state
+            .environments
+            .values()
+            .filter(seen)
+            .map(|it| v1::Environment {
+                protected: it.protected.or(it.is_protected().then_some(true)),
+                ..it.into()
+            })
+            .collect();
         let databases = state.databases.values().filter(|_| all).map(without_place).collect();
         Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
@@ -486,8 +499,10 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::SetAdministratorRuleRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let command =
-            ClusterCommand::SetAdministratorRule { enabled: request.get_ref().enabled }.into();
+        let command = ClusterCommand::SetAdministratorRule {
+            enabled: convert::some("enabled", request.get_ref().enabled)?,
+        }
+        .into();
         let outcome = match request.extensions().get() {
             Some(auth::RequestSender::Machine(_)) => self
                 .leader

@@ -115,7 +115,7 @@ impl AdminHandler {
         // `Unavailable` would make the client repeat the request.
         let failed =
             |problem| Status::aborted(format!("the test message was not delivered: {problem}"));
-        self.notifier.send(&cursor.channel, &message).await.map_err(failed)?;
+        self.notifier.send_test(&cursor.channel, &message).await.map_err(failed)?;
         Ok(v1::Empty {})
     }
 }

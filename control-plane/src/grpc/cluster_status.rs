@@ -1,6 +1,7 @@
 //! Describes the cluster: its status, and the address that new machines use.
 
 use openraft::type_config::async_runtime::WatchReceiver;
+use writ_control_core::restore;
 use writ_proto::v1;
 
 use crate::event_shipper::ShippingStatus;
@@ -40,6 +41,7 @@ impl AdminHandler {
                 }),
                 step_up: Some(state.rule_options.step_up),
             }),
+            console_url: self.notifier.console_url.clone().unwrap_or_default(),
             two_administrators: state.needs_two_administrators(self.leader.log_time()),
             leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
             term: metrics.current_term,
@@ -50,7 +52,13 @@ impl AdminHandler {
             members: members.collect(),
             last_event_in_lake: recorded,
             lake_problem: unrecorded,
-            diverged: state.log.diverged.clone().unwrap_or_default(),
+            diverged: if restore::is_undeclared(&state) {
+                restore::UNDECLARED.to_owned()
+            } else {
+                state.log.diverged.clone().unwrap_or_default()
+            },
+            restore_undeclared: restore::is_undeclared(&state),
+            administrators: state.available_administrators(self.leader.log_time()).count() as u64,
             level: state.log.level,
             now_micros: self.leader.now().0,
             last_backup_micros: self.local.last_backup_micros(&self.leader),

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::gate::effects::ChangedValue;
-use writ_control_core::{Approval, Command, Event, Refusal, Submission, UnapprovedChange, decide};
+use writ_control_core::{
+    ActorName, Approval, Command, Event, Refusal, Submission, UnapprovedChange, decide,
+};
 use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest};
 use writ_node::text_diff;
@@ -36,15 +38,29 @@ fn purpose(digest: BindingDigest) -> String {
 }
 
 /// Returns the error that tells an author about their request.
-fn requested(approval: &Approval) -> Status {
+fn requested(
+    state: &writ_control_core::ControlState,
+    at: writ_model::Timestamp,
+    approval: &Approval,
+) -> Status {
     let Approval { id, request, .. } = approval;
     let who = if request.quorum == 1 { "another administrator" } else { "two administrators" };
     let next = match request.config.iter().any(|it| it.applies_on_approval()) {
         true => "the change then takes effect",
         false => "then run this command again to get the secret",
     };
+    let may_vote = |id: &&writ_model::PrincipalId| {
+        state.check_voter(&ActorName::Principal((*id).clone()), at, approval).is_ok()
+    };
+    let voters = state.available_administrators(at).filter(may_vote).count() + approval.votes.len();
+    let stuck = match voters < request.quorum as usize {
+        true => {
+            ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
+        }
+        false => "",
+    };
     let message = format!(
-        "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}"
+        "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}{stuck}"
     );
     waiting(message, id.as_str())
 }
@@ -66,6 +82,7 @@ impl AdminHandler {
             outcome => return outcome.map_err(|error| status(&error)),
         };
         let digest = needed.digest;
+        let requested = |it: &Approval| requested(&self.leader.state(), self.leader.log_time(), it);
         let pending =
             || self.leader.state().pending_change(digest, self.leader.log_time()).map(requested);
         if let Some(known) = pending() {

@@ -32,7 +32,8 @@ impl AdminHandler {
             expires_at,
             replaces,
         };
-        self.submit_change(caller, command.into(), String::new()).await?;
+        let outcome = self.submit_change(caller, command.into(), String::new()).await?;
+        let expires_at = outcome.secret_expiry().unwrap_or(expires_at);
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
         Ok(v1::IssueJoinTokenReply { join_token, expires_at_micros: expires_at.0, cluster })
     }

@@ -41,7 +41,7 @@ impl AdminHandler {
             principal: principal.clone(),
             expires_at,
         });
-        match caller {
+        let outcome = match caller {
             Some(caller) => self.submit_change(&caller, command, String::new()).await?,
             None => self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?,
         };
@@ -49,7 +49,7 @@ impl AdminHandler {
             invitation,
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             name: invitation_name(&hash),
-            expires_at_micros: expires_at.0,
+            expires_at_micros: outcome.secret_expiry().unwrap_or(expires_at).0,
         })
     }
 

@@ -112,7 +112,7 @@ pub(crate) fn without_place(database: &Database) -> v1::Database {
         username: _,
         credential: _,
         tls: _,
-        shared_connections,
+        pool_connections_max,
         target_session_attrs,
         label: _,
         client_certificate: _,
@@ -125,7 +125,7 @@ pub(crate) fn without_place(database: &Database) -> v1::Database {
         environment,
         owner,
         tags,
-        shared_connections,
+        pool_connections_max,
         target_session_attrs,
         ..v1::Database::default()
     }

@@ -30,3 +30,14 @@ pub enum SubmitError {
     #[error(transparent)]
     Chain(#[from] ChainError),
 }
+
+impl CommandOutcome {
+    /// Returns the logged expiry of a new invitation or join token. A retried call must report that of its first attempt.
+    pub(crate) fn secret_expiry(&self) -> Option<writ_model::Timestamp> {
+        self.events.iter().find_map(|event| match event {
+            Event::InvitationIssued { expires_at, .. }
+            | Event::JoinTokenIssued { expires_at, .. } => Some(*expires_at),
+            _ => None,
+        })
+    }
+}

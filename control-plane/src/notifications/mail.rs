@@ -1,26 +1,28 @@
 //! Delivers notifications by e-mail.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
+use lettre::Message;
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Tls, TlsParameters};
-use lettre::{Message, SmtpTransport, Transport};
+use lettre::transport::smtp::Error as SmtpError;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::{ClientId, Extension, MailParameter};
 use serde::{Deserialize, Serialize};
 use url::Url;
 use writ_control_core::notifications::message::Notification;
 
+use super::delivery::{DeliveryError, FinishedRecipients};
 use super::{address, payload};
 use crate::leader::refusal_log::shortened;
 
 /// The default ports for STARTTLS and for implicit TLS (RFC 8314).
 const SUBMISSION_PORT: u16 = 587;
 const SUBMISSIONS_PORT: u16 = 465;
-/// The timeout of each step of the SMTP dialogue.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for opening the TCP connection, and for the answer to QUIT.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An SMTP server with its credentials, a sender and the recipients.
 #[derive(Serialize, Deserialize)]
@@ -101,72 +103,123 @@ impl MailTarget {
         mail.body(payload::plain_text(message, link)).map_err(|error| error.to_string())
     }
 
+    /// Sends the message to the recipients that are not `finished`, and adds those that need no further attempt.
     pub(super) async fn send(
         &self,
-        (url, servers): (&Url, &SmtpLocks),
-        allow_private: bool,
+        (url, allow_private): (&Url, bool),
         message: &Notification,
         link: Option<&str>,
-    ) -> Result<(), String> {
+        finished: &mut FinishedRecipients,
+    ) -> Result<(), DeliveryError> {
         if self.recipients(message).is_empty() {
             return Ok(());
         }
+        let mail = self.compose(message, link).map_err(DeliveryError::Refused)?;
+        let mut server = self.connect(url, allow_private).await?;
+        let outcome = transfer(&mut server, &mail, finished).await;
+        tokio::spawn(tokio::time::timeout(CONNECT_TIMEOUT, async move { server.abort().await }));
+        outcome?;
+        finished
+            .values()
+            .flatten()
+            .next()
+            .map_or(Ok(()), |it| Err(DeliveryError::Refused(it.clone())))
+    }
+
+    async fn connect(&self, url: &Url, allow_private: bool) -> Result<AsyncSmtpConnection, String> {
         let is_implicit = url.scheme() == "smtps";
         let port = if is_implicit { SUBMISSIONS_PORT } else { SUBMISSION_PORT };
-        let addresses =
+        let mut addresses =
             address::resolve(url, port, allow_private).await.map_err(|e| e.to_string())?;
-        let failed = |error: lettre::transport::smtp::Error| {
-            match error.to_string() {
-            text if text.contains("STARTTLS is not supported") => {
-                "the SMTP server does not offer STARTTLS; use smtps://, or --no-tls for a relay that you trust".to_owned()
+        // Many networks have no IPv6 route.
+        addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
+        let tls = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
+        // Relays refuse a loopback name, and a container's host name means nothing to them.
+        let hello = ClientId::Domain(mailbox(&self.from)?.email.domain().to_owned());
+        let opened = async {
+            let wrapper = is_implicit.then(tls).transpose()?;
+            let mut server = AsyncSmtpConnection::connect_tokio1(
+                &addresses[..],
+                Some(CONNECT_TIMEOUT),
+                &hello,
+                wrapper,
+                None,
+            )
+            .await?;
+            if !is_implicit && !self.plaintext {
+                server.starttls(tls()?, &hello).await?;
             }
-            text => shortened(&format!("SMTP: {text}")),
-        }
+            if !self.password.is_empty() {
+                let user = percent_encoding::percent_decode_str(url.username()).decode_utf8_lossy();
+                server
+                    .auth(
+                        DEFAULT_MECHANISMS,
+                        &Credentials::new(user.into_owned(), self.password.clone()),
+                    )
+                    .await?;
+            }
+            Ok(server)
         };
-        let parameters =
-            || TlsParameters::new(url.host_str().unwrap_or_default().to_owned()).map_err(failed);
-        let tls = match (self.plaintext, is_implicit) {
-            (true, _) => Tls::None,
-            (false, true) => Tls::Wrapper(parameters()?),
-            (false, false) => Tls::Required(parameters()?),
-        };
-        // Every server has an IPv4 address in practice, while many networks have no IPv6 route.
-        let server =
-            addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("no address")?;
-        let mut transport = SmtpTransport::builder_dangerous(server.ip().to_string())
-            .port(server.port())
-            .tls(tls)
-            .timeout(Some(STEP_TIMEOUT));
-        if !self.password.is_empty() {
-            let user = percent_encoding::percent_decode_str(url.username()).decode_utf8_lossy();
-            transport =
-                transport.credentials(Credentials::new(user.into_owned(), self.password.clone()));
-        }
-        let mail = self.compose(message, link)?;
-        // A server that answers byte by byte can hold a thread beyond every timeout. So the thread is
-        // not from Tokio's pool, which Raft needs, and a server gets only one at a time.
-        let turn = servers.turn(&self.smtp_url).lock_owned().await;
-        let (result, sent) = tokio::sync::oneshot::channel();
-        let send = move || {
-            let _turn = turn;
-            let _ = result.send(transport.build().send(&mail));
-        };
-        std::thread::Builder::new()
-            .name("smtp".to_owned())
-            .spawn(send)
-            .map_err(|e| e.to_string())?;
-        sent.await.map_err(|error| error.to_string())?.map(drop).map_err(failed)
+        opened.await.map_err(|error| describe(&error))
     }
 }
 
-/// One lock for each SMTP server that is in use, by URL.
-#[derive(Default)]
-pub(crate) struct SmtpLocks(parking_lot::Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
-
-impl SmtpLocks {
-    fn turn(&self, url: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock();
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(locks.entry(url.to_owned()).or_default())
+fn describe(error: &SmtpError) -> String {
+    match error.to_string() {
+        text if text.contains("STARTTLS is not supported") => "the SMTP server does not offer STARTTLS; use smtps://, or --no-tls for a relay that you trust".to_owned(),
+        text => shortened(&format!("SMTP: {text}")),
     }
+}
+
+/// Returns true if an answer to RCPT is final. Corrected settings can provide a login, and "too many recipients" asks for
+/// another transaction (RFC 5321, section 4.5.3.1.10).
+fn refuses_recipient(error: &SmtpError) -> bool {
+    let text = error.to_string().to_lowercase();
+    error.is_permanent()
+        && error.status().map(u16::from) != Some(530)
+        && !["authentication required", "too many recipients"].iter().any(|it| text.contains(it))
+}
+
+/// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321, section 3.3).
+async fn transfer(
+    server: &mut AsyncSmtpConnection,
+    mail: &Message,
+    finished: &mut FinishedRecipients,
+) -> Result<(), DeliveryError> {
+    let (envelope, content) = (mail.envelope(), mail.formatted());
+    let needs_utf8 =
+        !content.is_ascii() && server.server_info().supports_feature(Extension::SmtpUtfEight);
+    let start = Mail::new(
+        envelope.from().cloned(),
+        needs_utf8.then_some(MailParameter::SmtpUtfEight).into_iter().collect(),
+    );
+    server.command(start).await.map_err(|error| describe(&error))?;
+    let (mut accepted, mut deferred) = (FinishedRecipients::new(), None);
+    for recipient in envelope.to() {
+        let name = recipient.to_string();
+        if finished.contains_key(&name) || accepted.contains_key(&name) {
+            continue;
+        }
+        match server.command(Rcpt::new(recipient.clone(), Vec::new())).await {
+            Ok(_) => _ = accepted.insert(name, None),
+            Err(error) if refuses_recipient(&error) => {
+                _ = finished
+                    .insert(name, Some(format!("{recipient} was refused: {}", describe(&error))))
+            }
+            Err(error) => deferred = Some(format!("{recipient}: {}", describe(&error))),
+        }
+    }
+    if !accepted.is_empty() {
+        let failed = |error: SmtpError| {
+            if error.is_permanent() {
+                DeliveryError::Refused(describe(&error))
+            } else {
+                describe(&error).into()
+            }
+        };
+        server.command(Data).await.map_err(failed)?;
+        server.message(&content).await.map_err(failed)?;
+        finished.append(&mut accepted);
+    }
+    deferred.map_or(Ok(()), |problem| Err(problem.into()))
 }

@@ -6,6 +6,7 @@
 
 mod address;
 mod alerts;
+mod delivery;
 mod mail;
 mod payload;
 mod target;
@@ -23,6 +24,7 @@ use writ_control_core::notifications::{Channel, NotificationCommand};
 use writ_model::{ChannelName, DurationMs, EventSeq, Timestamp};
 use writ_node::Backoff;
 
+use self::delivery::{DeliveryError, FinishedRecipients};
 pub(crate) use self::mail::MailTarget;
 pub(crate) use self::target::ChannelTarget;
 use crate::fleet::FleetTracker;
@@ -30,8 +32,12 @@ use crate::leader::LeaderHandle;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
 
-/// The timeout of one delivery attempt.
-const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout of one delivery attempt. RFC 5321 gives a server 5 minutes to greet, and 10 to accept a message.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The timeout of a test message, for which a user waits.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest pause that a target can ask for.
+const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// The wait before a channel reads the log again after an error.
 const RESUME_AFTER: Duration = Duration::from_secs(1);
 /// The delays between attempts to deliver a message.
@@ -54,7 +60,6 @@ pub(crate) struct Notifier {
     pub(crate) console_url: Option<String>,
     /// For each failing channel, the time of the waiting message and the latest error.
     pub(crate) failures: Mutex<BTreeMap<ChannelName, (Timestamp, String)>>,
-    pub(crate) smtp: mail::SmtpLocks,
 }
 
 /// Returns the purpose under which a target is sealed. A target cannot be moved to another channel.
@@ -81,25 +86,34 @@ impl Notifier {
         self.failures.lock().get(name).cloned()
     }
 
-    /// Makes one attempt to deliver `message`. The error contains no secret.
-    pub(crate) async fn send(
+    /// Makes one attempt to deliver a test message.
+    pub(crate) async fn send_test(
         &self,
         channel: &Channel,
         message: &Notification,
-    ) -> Result<(), String> {
+    ) -> Result<(), DeliveryError> {
+        self.send((channel, message), &mut FinishedRecipients::new(), TEST_TIMEOUT).await
+    }
+
+    async fn send(
+        &self,
+        (channel, message): (&Channel, &Notification),
+        finished: &mut FinishedRecipients,
+        timeout: Duration,
+    ) -> Result<(), DeliveryError> {
         let target =
             self.keys.get().stored_values.open(&purpose(&channel.name), &channel.sealed_target);
         let target: ChannelTarget =
-            target.ok_or("its settings cannot be decrypted; add the channel again")?;
+            target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
         let link = self.console_url.as_ref().map(|url| format!("{url}{}", message.path));
         let sending = target.send(
             channel.allow_private,
             message,
             link.as_deref(),
-            (self.leader.now(), &self.smtp),
+            (self.leader.now(), finished),
         );
-        let timed_out = |_| format!("no answer within {} s", SEND_TIMEOUT.as_secs());
-        tokio::time::timeout(SEND_TIMEOUT, sending).await.map_err(timed_out)?
+        let timed_out = |_| format!("no answer within {} s", timeout.as_secs());
+        tokio::time::timeout(timeout, sending).await.map_err(timed_out)?
     }
 
     /// Delivers messages and raises alerts whenever this node is the leader.
@@ -179,20 +193,23 @@ impl Notifier {
         }
     }
 
-    /// Retries until the target accepts `message`, or the message is too old.
+    /// Retries until the target accepts or refuses `message`, or the message is too old.
     async fn deliver(&self, channel: &Channel, message: &Notification) {
         let (name, mut backoff) = (&channel.name, RETRY);
-        while let Err(problem) = self.send(channel, message).await {
-            if self.leader.now().since(message.at) > MESSAGE_AGE_MAX {
+        let mut finished = FinishedRecipients::new();
+        while let Err(error) = self.send((channel, message), &mut finished, SEND_TIMEOUT).await {
+            let (problem, is_late) =
+                (error.to_string(), self.leader.now().since(message.at) > MESSAGE_AGE_MAX);
+            let (DeliveryError::Temporary(_, pause), false) = (error, is_late) else {
                 tracing::error!(channel = %name, id = message.id, problem, "gave up a notification");
                 self.failures.lock().insert(name.clone(), (message.at, problem));
                 return;
-            }
+            };
             let before = self.failures.lock().insert(name.clone(), (message.at, problem.clone()));
             if before.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
-            backoff.wait().await;
+            tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(PAUSE_MAX)));
         }
         self.failures.lock().remove(name);
     }

@@ -1,9 +1,11 @@
 //! The target of a channel: its validation, and delivery over HTTP.
 
+use std::time::Duration;
+
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use serde::{Deserialize, Serialize};
 use url::Url;
 use writ_control_core::notifications::ChannelKind;
@@ -12,9 +14,12 @@ use writ_model::Timestamp;
 use writ_node::http_client::{self, ProxyUse};
 
 use super::address::{self, AddressError};
-use super::mail::{MailTarget, SmtpLocks};
+use super::delivery::{DeliveryError, FinishedRecipients};
+use super::mail::MailTarget;
 use super::payload;
 
+/// The longest wait for an HTTP answer that the Standard Webhooks specification recommends.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sizes of a signing key that the Standard Webhooks specification allows, in bytes.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
@@ -72,12 +77,12 @@ impl ChannelTarget {
         allow_private: bool,
         message: &Notification,
         link: Option<&str>,
-        (now, smtp): (Timestamp, &SmtpLocks),
-    ) -> Result<(), String> {
+        (now, finished): (Timestamp, &mut FinishedRecipients),
+    ) -> Result<(), DeliveryError> {
         let url = self.url()?;
         let (body, headers) = match self {
             Self::Email(mail) => {
-                return mail.send((&url, smtp), allow_private, message, link).await;
+                return mail.send((&url, allow_private), message, link, finished).await;
             }
             Self::Slack { .. } => (payload::slack(message, link).to_string(), Vec::new()),
             Self::Webhook { secret, .. } => {
@@ -90,7 +95,7 @@ impl ChannelTarget {
                 (body, headers)
             }
         };
-        post(url, allow_private, headers, body).await
+        post((url, allow_private), headers, body, now).await
     }
 }
 
@@ -101,11 +106,11 @@ fn signature(secret: &[u8], id: &str, seconds: i64, body: &str) -> String {
 }
 
 async fn post(
-    url: Url,
-    allow_private: bool,
+    (url, allow_private): (Url, bool),
     headers: Vec<(&str, String)>,
     body: String,
-) -> Result<(), String> {
+    now: Timestamp,
+) -> Result<(), DeliveryError> {
     let port = url.port_or_known_default().unwrap_or_default();
     let addresses = address::resolve(&url, port, allow_private).await.map_err(|e| e.to_string())?;
     // A proxy would reach an address that was not checked.
@@ -118,11 +123,28 @@ async fn post(
         .header(CONTENT_TYPE, "application/json");
     let request =
         headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    match request.body(body).send().await.map_err(http_client::describe)?.status() {
-        status if status.is_success() => Ok(()),
-        status if status.is_redirection() => Err(format!(
-            "the target answered {status}, and redirects are not followed; use the final URL"
-        )),
-        status => Err(format!("the target answered {status}")),
+    let response =
+        request.body(body).timeout(ANSWER_TIMEOUT).send().await.map_err(http_client::describe)?;
+    let problem = format!("the target answered {}", response.status());
+    let pause = response.headers().get(RETRY_AFTER).and_then(|it| pause(it.to_str().ok()?, now));
+    match (response.status().as_u16(), pause) {
+        (200..300, _) => Ok(()),
+        (300..400, _) => {
+            Err(format!("{problem}, and redirects are not followed; use the final URL").into())
+        }
+        (_, Some(pause)) => Err(DeliveryError::Temporary(problem, pause)),
+        // These can depend on the message: a firewall answers 403 to a summary that looks like SQL.
+        (400 | 403 | 406 | 409 | 413 | 415 | 422 | 451, None) => {
+            Err(DeliveryError::Refused(problem))
+        }
+        (_, None) => Err(problem.into()),
     }
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date.
+fn pause(header: &str, now: Timestamp) -> Option<Duration> {
+    let now = std::time::UNIX_EPOCH + Duration::from_micros(now.0.unsigned_abs());
+    let until_date =
+        || Some(httpdate::parse_http_date(header).ok()?.duration_since(now).unwrap_or_default());
+    header.parse().ok().map(Duration::from_secs).or_else(until_date)
 }

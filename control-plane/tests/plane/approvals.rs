@@ -19,7 +19,7 @@ fn request(key: &str, principal: &str, epoch: u64) -> v1::ApprovalRequest {
         rows_estimate: Some(1_234.0),
         approvers: vec!["dba".into()],
         quorum: 1,
-        expires_ms: 60_000,
+        timeout_ms: 60_000,
         reason: "no WHERE".into(),
         rules: vec!["default.hold-unbounded".into()],
         epoch,
@@ -116,7 +116,7 @@ async fn a_request_ends_by_denial_by_time_and_by_the_client() {
     let mut ended = Vec::new();
     for (key, expires_ms) in [("denied", 60_000), ("late", 20), ("cancelled", 60_000)] {
         let mut asked = request(key, "user:dana", 7);
-        asked.expires_ms = expires_ms;
+        asked.timeout_ms = expires_ms;
         let id = client.request_approval(asked).await.expect("asked").into_inner().id;
         let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: String::new() };
         let mut state = client.watch_approval(watch).await.expect("watching").into_inner();

@@ -336,7 +336,7 @@ pub(crate) fn database(name: &str) -> v1::Database {
             from: Some(v1::credential_ref::From::Variable("SHOP_PASSWORD".into())),
         }),
         tls: v1::UpstreamTls::Disable.into(),
-        shared_connections: 0,
+        pool_connections_max: 0,
         target_session_attrs: String::new(),
         label: String::new(),
         client_certificate: None,

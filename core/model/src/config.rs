@@ -33,6 +33,9 @@ pub enum CredentialRef {
     None,
 }
 
+/// The database tag that stores the path of its CA file, which replaces the system's.
+pub const CA_FILE_TAG: &str = "tls_ca_file";
+
 /// The TLS mode of the edge's connections to a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -41,6 +44,8 @@ pub enum UpstreamTls {
     Disable,
     /// TLS, certificate not checked.
     Require,
+    /// TLS, certificate checked against the database's CA file, host name not checked.
+    VerifyCa,
     /// TLS, certificate and host name checked against the edge's trust roots.
     VerifyFull,
 }

@@ -5,5 +5,15 @@ pub mod authentication;
 pub(crate) mod client_certificates;
 pub mod handshake;
 pub(crate) mod listener;
+pub mod proxy_protocol;
 pub(crate) mod startup_parameters;
 pub mod tls;
+
+/// The ways in which clients may connect.
+#[derive(Debug, Clone)]
+pub struct ClientTransport {
+    /// Allows clients to connect without TLS.
+    pub plaintext: bool,
+    /// The load balancers that announce their clients' addresses.
+    pub proxies: proxy_protocol::ProxyNetworks,
+}

@@ -59,6 +59,7 @@ struct ServerObservations {
     connections_max: AtomicUsize,
     is_behind_pooler: AtomicBool,
     ddl: Arc<DdlTracker>,
+    error: parking_lot::Mutex<Option<String>>,
 }
 
 type RefreshResult = Result<Arc<DatabaseView>, String>;
@@ -152,6 +153,12 @@ impl DatabaseWatch {
         self.observed.is_behind_pooler.load(Ordering::Relaxed)
     }
 
+    /// Returns the error of the last attempt to read the database, if that failed.
+    #[must_use]
+    pub fn error(&self) -> Option<String> {
+        self.observed.error.lock().clone()
+    }
+
     /// Returns a view that is at least as new as this call. Calls that arrive during a read share
     /// the next read.
     pub async fn refresh(&self) -> Result<Arc<DatabaseView>, String> {
@@ -199,7 +206,6 @@ impl CatalogReaderTask {
     async fn run(mut self, mut requests: mpsc::Receiver<RefreshReplySender>) {
         let mut ticks = tokio::time::interval(POLL_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut trouble: Option<String> = None;
         loop {
             let mut waiting = Vec::new();
             tokio::select! {
@@ -220,13 +226,12 @@ impl CatalogReaderTask {
                 ticks.reset_after(pause);
             }
             let now = answer.as_ref().err().cloned();
-            if now != trouble {
+            if now != std::mem::replace(&mut *self.observed.error.lock(), now.clone()) {
                 let database = self.database.name.as_str();
                 match &now {
                     Some(error) => tracing::warn!(database, error, "the database cannot be read"),
                     None => tracing::info!(database, "the database can be read again"),
                 }
-                trouble = now;
             }
             for reply in waiting {
                 // Whoever no longer waits does not need the answer.

@@ -40,6 +40,16 @@ pub(crate) fn behind_pooler(databases: &DatabaseRegistry, names: &[String]) -> V
     names.iter().filter(is_behind).cloned().collect()
 }
 
+/// Returns the latest error of each of the first 100 databases. The control plane keeps no more.
+pub(crate) fn errors(
+    databases: &DatabaseRegistry,
+    names: &[String],
+) -> std::collections::BTreeMap<String, String> {
+    let error =
+        |name: &String| Some((name.clone(), databases.get(&name.parse().ok()?)?.watch().error()?));
+    names.iter().take(100).filter_map(error).collect()
+}
+
 impl EdgeHealth {
     /// Returns the process's epoch, its last control plane contact and its unready databases, for
     /// comparison during a takeover.

@@ -35,7 +35,7 @@ pub(super) async fn authenticate(
         ServerAuthRequest::Nothing => return Ok(()),
         ServerAuthRequest::ClearText => {
             // Without a verified certificate, an impostor could receive the password.
-            let is_known = database.tls == UpstreamTls::VerifyFull;
+            let is_known = matches!(database.tls, UpstreamTls::VerifyCa | UpstreamTls::VerifyFull);
             if !is_known || matches!(upstream.stream, UpstreamStream::Plain(_)) {
                 return Err(refused(
                     "the server requests a cleartext password, but its identity is not verified; set --tls verify-full for the database, or let the server use scram-sha-256",

@@ -10,6 +10,7 @@ mod error;
 mod frames;
 pub mod pool;
 mod query;
+mod server_certificate;
 mod stream;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -235,7 +236,7 @@ pub async fn cancel(
 
 /// Terminates the backend with this key. `target` must have that backend's login.
 ///
-/// Behind another pooler, the process id is not the server's, and nothing is terminated.
+/// Nothing is terminated behind a proxy that makes up its own process ids.
 pub async fn terminate(target: ConnectTarget<'_>, key: &CancelKey) -> Result<(), ConnectError> {
     let (database, limits) = (&target.database.at(&key.server), ConnectLimits::default());
     let work = async {

@@ -37,7 +37,7 @@ pub(super) async fn open(
     SockRef::from(&tcp).set_tcp_keepalive(&keepalive).map_err(unreachable)?;
     match database.tls {
         UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),
-        UpstreamTls::Require | UpstreamTls::VerifyFull => {
+        UpstreamTls::Require | UpstreamTls::VerifyCa | UpstreamTls::VerifyFull => {
             Ok(UpstreamStream::Tls(Box::new(tls::start(target, tcp, used).await?)))
         }
     }

@@ -2,31 +2,30 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use writ_model::config::UpstreamTls;
+use writ_model::config::{CA_FILE_TAG, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::address;
 use super::credential::{ConnectTarget, CredentialSources, UsedCredentials};
 use super::error::ConnectError;
+use super::server_certificate::{ServerVerifier, TrustedIssuers};
 
 /// An SSLRequest: its length, and the request code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
-/// The database tag that names a CA file to use instead of the system's.
-pub(super) const CA_FILE_TAG: &str = "tls_ca_file";
 /// The hint for an unusable CA file.
-const CA_FILE_NEXT: &str =
-    "name a PEM file of trusted certificates in the database's tag tls_ca_file";
+const CA_FILE_NEXT: &str = "name a PEM file of trusted certificates with --tls-ca-file";
+/// The part of a CA file that is read, in bytes. A system's bundle has about 200 kB.
+const CA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The system's CA bundle.
 const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
@@ -50,7 +49,7 @@ pub(super) async fn start(
     }
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
         failed(format!(
-            "{error}; check the certificate's name and issuer, and the database's tag {CA_FILE_TAG}"
+            "{error}; check the certificate's name and issuer, and the database's --tls-ca-file"
         ))
     })
 }
@@ -64,13 +63,19 @@ async fn config(
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let builder = if database.tls == UpstreamTls::VerifyFull {
-        let file = database.tags.get(CA_FILE_TAG).map_or(SYSTEM_CA_FILE, String::as_str);
-        builder.with_root_certificates(roots(file).await?)
-    } else {
-        let verifier = Arc::new(AnyCertificate(provider));
-        builder.dangerous().with_custom_certificate_verifier(verifier)
+    let checks_name = database.tls == UpstreamTls::VerifyFull;
+    let issuers = match database.tags.get(CA_FILE_TAG) {
+        Some(file) => TrustedIssuers::Private(roots(file).await?),
+        None if checks_name => TrustedIssuers::System(roots(SYSTEM_CA_FILE).await?),
+        None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
+        None => return Err(CA_FILE_NEXT.to_owned()),
     };
+    let verifier = ServerVerifier {
+        issuers,
+        checks_name,
+        algorithms: provider.signature_verification_algorithms,
+    };
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let Some(shown) = &database.client_certificate else {
         return Ok(builder.with_no_client_auth());
     };
@@ -107,56 +112,17 @@ async fn client_certificate(
     Ok((chain, key))
 }
 
-async fn roots(file: &str) -> Result<RootCertStore, String> {
-    let pem =
-        tokio::fs::read(file).await.map_err(|error| format!("{file}: {error}; {CA_FILE_NEXT}"))?;
-    let mut store = RootCertStore::empty();
-    // A system's bundle may hold certificates that rustls does not take; the others still count.
-    store.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+async fn roots(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let mut pem = Vec::new();
+    let read = async {
+        tokio::fs::File::open(file).await?.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem).await
+    };
+    read.await.map_err(|error| format!("{file}: {error}; {CA_FILE_NEXT}"))?;
+    let store: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
     if store.is_empty() {
         return Err(format!("{file} holds no certificate; {CA_FILE_NEXT}"));
     }
     Ok(store)
-}
-
-/// Accepts any certificate, as `tls = require` specifies. The handshake must still prove that the
-/// server has the certificate's key.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 /// Returns the channel binding data of the server's certificate.

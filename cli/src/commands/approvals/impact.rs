@@ -31,9 +31,6 @@ pub(super) async fn recent_users(
 ) -> Option<RecentUsers> {
     let query = request.recent_users_query()?;
     let unknown = |why: &str| RecentUsers { users: Vec::new(), note: format!("unknown: {why}") };
-    if lake.is_none() {
-        return Some(unknown("set WRIT_LAKE to the lake's HOST:PORT"));
-    }
     let ask = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
         let user = |row: &tokio_postgres::SimpleQueryRow| {

@@ -139,20 +139,13 @@ pub(crate) async fn run(
 /// Proposes a template through an edge, and returns the ID of the request.
 pub(crate) async fn request(
     settings: &ClientSettings,
-    admin: &mut AdminClient,
     (database, edge): (&str, Option<String>),
     proposal: &TemplateProposal,
 ) -> Result<String> {
     let edge = match edge {
-        Some(edge) => Some(edge),
-        None => {
-            let edges =
-                admin.find_edges(v1::FindEdgesRequest { database: database.to_owned() }).await?;
-            edges.into_inner().addresses.into_iter().next()
-        }
+        Some(edge) => edge,
+        None => crate::commands::connect::nearest_edge(settings, database).await?,
     };
-    let edge = edge
-        .ok_or_else(|| Failure::no(format!("no edge serves {database}; give one with --edge")))?;
     let id =
         script::submit(settings, (&edge, database), PROPOSAL_START, &json!(proposal).to_string())
             .await?;
@@ -167,7 +160,7 @@ async fn propose(
 ) -> Result<CommandOutcome> {
     let (database, proposal) = read(path)?;
     let mut admin = client::connect(settings).await?;
-    let id = request(settings, &mut admin, (&database, edge), &proposal).await?;
+    let id = request(settings, (&database, edge), &proposal).await?;
     let approval = match wait {
         true => script::wait_for(&mut admin, &id).await?,
         false => {

@@ -62,6 +62,9 @@ impl OAuthClient {
 
     /// Returns `wanted` if it is registered. The port of a loopback address may differ (RFC 8252).
     pub(super) fn redirect(&self, wanted: &str) -> Option<Url> {
+        if let ("", [only]) = (wanted, self.redirect_uris.as_slice()) {
+            return redirect_url(only);
+        }
         let comparable = |text: &str| {
             let mut url = redirect_url(text)?;
             if is_loopback(&url) {

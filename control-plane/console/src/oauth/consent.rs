@@ -77,13 +77,16 @@ async fn check(user: &SignedInUser, request: &AuthorizationRequest) -> PageResul
         user.client().list_delegations(v1::Empty {}).await?.into_inner();
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
     let resource = request.resource.trim_end_matches('/');
-    let named = endpoints
-        .into_iter()
-        .filter(|it| it.url == resource || it.url.strip_suffix("/mcp") == Some(resource));
+    let named = endpoints.into_iter().filter(|it| {
+        request.resource.is_empty()
+            || it.url == resource
+            || it.url.strip_suffix("/mcp") == Some(resource)
+    });
     let mut environments = named.map(|it| it.environment);
     let environment = environments.next().filter(|first| environments.all(|it| it == *first)).ok_or_else(|| {
         PageError::forbidden(
-            "The client's `resource` is not the MCP server of an environment that you can use. Compare the client's URL with `writ mcp config --http`.",
+if request.resource.is_empty() { "The client sent no `resource`, so its environment is unknown. Update the client, or use `writ mcp config` without --http." } else {
+"The client's `resource` is not the MCP server of an environment that you can use. Compare the client's URL with `writ mcp config --http`." },
         )
     })?;
     Ok(CheckedRequest { client_name: client.client_name, redirect, environment, agents })
@@ -125,6 +128,9 @@ pub(crate) async fn show(
             @if !is_loopback(&redirect) {
                 p.notice.warning { "Continue only if you started this yourself, and trust the destination below." }
             }
+            @if request.resource.is_empty() {
+                p.notice.warning { "The client did not name its MCP server. Continue only if you are connecting it to Writ now." }
+            }
             dl.facts {
                 (fact("Client", &html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } }))
                 (fact("Access goes to", &destination(&redirect)))
@@ -158,21 +164,18 @@ pub(crate) async fn decide(
 ) -> PageResult<Response> {
     let CheckedRequest { mut redirect, environment, .. } = check(&user, &request).await?;
     let (name, value, title) = if form.allow {
+        let digest = super::redirect_digest(redirect.as_str());
         let start = v1::StartDelegationRequest {
             agent: form.agent,
             environment,
             purpose: form.purpose,
             valid_ms: u64::from(form.hours) * 3_600_000,
             budget: None,
-            oauth_binding: binding(
-                &request.code_challenge,
-                &request.client_id,
-                &request.redirect_uri,
-            ),
+            oauth_binding: binding(&request.code_challenge, &request.client_id, &digest),
         };
         (
             "code",
-            user.client().start_delegation(start).await?.into_inner().code,
+            user.client().start_delegation(start).await?.into_inner().code + "." + &digest,
             "The agent can now act for you",
         )
     } else {

@@ -35,8 +35,14 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
 }
 
 /// Returns the digest that ties an authorization code to its PKCE challenge and its client.
-fn binding(challenge: &str, client_id: &str, redirect_uri: &str) -> String {
-    hex::encode(Sha256::digest(json!([challenge, client_id, redirect_uri]).to_string()))
+fn binding(challenge: &str, client_id: &str, redirect_digest: &str) -> String {
+    hex::encode(Sha256::digest(json!([challenge, client_id, redirect_digest]).to_string()))
+}
+
+/// Returns the part of a code that stands for its `redirect_uri`. OAuth 2.1 omits that from the token request.
+fn redirect_digest(uri: &str) -> String {
+    let normalized = url::Url::parse(uri).map(String::from).unwrap_or_default();
+    URL_SAFE_NO_PAD.encode(Sha256::digest(normalized))
 }
 
 fn reply(status: StatusCode, body: Value) -> Response {
@@ -109,10 +115,16 @@ async fn token(
         Err(rejection) => return refuse("invalid_request", &rejection.body_text()),
     };
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
+    let (code, digest) = request.code.rsplit_once('.').unwrap_or_default();
+    let digest = if request.redirect_uri.is_empty() {
+        digest.to_owned()
+    } else {
+        redirect_digest(&request.redirect_uri)
+    };
     let redemption = v1::RedeemConsoleLinkRequest {
-        code: request.code,
+        code: code.to_owned(),
         console: (console.ports.proof)(),
-        oauth_binding: binding(&challenge, &request.client_id, &request.redirect_uri),
+        oauth_binding: binding(&challenge, &request.client_id, &digest),
     };
     match console.client("").redeem_console_link(redemption).await.map(tonic::Response::into_inner)
     {

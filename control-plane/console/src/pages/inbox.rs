@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::Query;
 use axum::response::sse::{Event, Sse};
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use maud::{Markup, html};
 use serde::Deserialize;
 use writ_proto::v1;
@@ -209,7 +209,7 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
 /// script loads the page again, with all of its checks.
 pub(crate) async fn changes(
     Extension(user): CurrentUser,
-) -> PageResult<Sse<impl Stream<Item = Result<Event, Infallible>>>> {
+) -> PageResult<impl axum::response::IntoResponse> {
     let changes = user.client().watch_approvals(v1::Empty {}).await?.into_inner().ready_chunks(256);
     let events = futures::stream::unfold(changes, async |mut changes| {
         let name = match tokio::time::timeout(HEARTBEAT, changes.next()).await {
@@ -221,5 +221,9 @@ pub(crate) async fn changes(
     });
     // The first event covers the time between loading the page and opening the stream.
     let first = Event::default().retry(Duration::from_secs(1)).data("change");
-    Ok(Sse::new(futures::stream::iter([Ok(first)]).chain(events)))
+    // By default, nginx buffers a response until it ends.
+    Ok((
+        [("x-accel-buffering", "no")],
+        Sse::new(futures::stream::iter([Ok::<_, Infallible>(first)]).chain(events)),
+    ))
 }

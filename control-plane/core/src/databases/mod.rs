@@ -1,7 +1,7 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
+    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
     SHARED_CONNECTIONS_MAX, UpstreamTls,
 };
 use writ_model::database_reference::{self, ReferenceError, qualified};
@@ -194,6 +194,12 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             "database {} has a client certificate, but TLS is disabled; set --tls verify-full",
             database.name
         )));
+    }
+    // Anybody can get a certificate from a public CA.
+    if database.tls == UpstreamTls::VerifyCa && !database.tags.contains_key(CA_FILE_TAG) {
+        return Err(Refusal::Invalid(
+            "verify-ca needs the server's CA; name its file with --tls-ca-file".to_owned(),
+        ));
     }
     if let ConnectionPooling::Transaction { connections_max } = database.pooling
         && !(1..=SHARED_CONNECTIONS_MAX).contains(&connections_max)

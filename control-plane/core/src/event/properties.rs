@@ -1,11 +1,13 @@
 //! The properties of each kind of event: its effect on edges, its log level and its name.
 
 use writ_model::ApprovalId;
+use writ_model::config::UpstreamTls;
 
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, GATE_LEVEL,
     IMPACT_LEVEL, MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
 };
+use crate::federation::trust::Trust;
 use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
@@ -138,6 +140,17 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::DatabaseSet { database, .. } if database.tls == UpstreamTls::VerifyCa => {
+                GATE_LEVEL
+            }
+            Self::TrustAdded { trust, .. } => match &**trust {
+                Trust::Provider { settings: it, .. }
+                    if !it.omitted_scopes.is_empty() || !it.authorization_parameters.is_empty() =>
+                {
+                    GATE_LEVEL
+                }
+                _ => 0,
+            },
             Self::DatabaseSet { database, .. } if database.writer.is_some() => WRITER_LEVEL,
             Self::EnvironmentSet { environment } if environment.protected.is_some() => {
                 PROTECTION_LEVEL

@@ -31,11 +31,55 @@ pub struct Claims(pub Map<String, Value>);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimConditions(pub BTreeMap<String, String>);
 
+/// Finds a claim by its exact name, or else by a path such as `realm_access.roles`. Names can contain dots too.
+fn find<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    let nested = |(name, value): (&String, &'a Value)| {
+        find(value.as_object()?, path.strip_prefix(name)?.strip_prefix('.')?)
+    };
+    claims.get(path).or_else(|| claims.iter().find_map(nested))
+}
+
+/// Returns the texts by which a mapping can refer to one element of a groups claim, or `None` for an unknown form.
+fn group_references(group: &Value) -> Option<Vec<String>> {
+    let text = |value: &Value| {
+        value.as_str().map(str::to_owned).or_else(|| value.as_number().map(ToString::to_string))
+    };
+    let Value::Object(fields) = group else { return Some(vec![text(group)?]) };
+    let field = |name: &str| text(fields.get(name)?);
+    // C6: a group's owner could rename it to the ID of another group.
+    let names = ["name", "display", "displayName"]
+        .into_iter()
+        .filter_map(field)
+        .filter(|it| !crate::scim::is_uuid(it));
+    Some(["value", "id"].into_iter().filter_map(field).chain(names).collect())
+        .filter(|all: &Vec<_>| !all.is_empty())
+}
+
+/// Returns true if `path` leads into a value that is not an object.
+fn is_obstructed(claims: &Map<String, Value>, path: &str) -> bool {
+    claims.iter().any(|(name, value)| {
+        let rest = path.strip_prefix(name).and_then(|it| it.strip_prefix('.'));
+        rest.is_some_and(|rest| {
+            value.as_object().map_or(!value.is_null(), |it| is_obstructed(it, rest))
+        })
+    })
+}
+
 impl Claims {
+    /// Returns true if the provider sent nothing in the place of a claim.
+    pub(super) fn lacks(&self, claim: &str) -> bool {
+        self.get(claim).is_none() && !is_obstructed(&self.0, claim)
+    }
+
+    /// Returns a claim, unless it is absent or null.
+    fn get(&self, claim: &str) -> Option<&Value> {
+        find(&self.0, claim).filter(|it| !it.is_null())
+    }
+
     /// Returns a claim, if it is a string.
     #[must_use]
     pub fn text(&self, claim: &str) -> Option<&str> {
-        self.0.get(claim)?.as_str()
+        self.get(claim)?.as_str()
     }
 
     /// Returns the elements of a list claim, or the only value of another claim. Numbers and
@@ -47,7 +91,7 @@ impl Claims {
             Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
             Value::Null | Value::Array(_) | Value::Object(_) => None,
         };
-        match self.0.get(claim) {
+        match self.get(claim) {
             Some(Value::Array(list)) => list.iter().filter_map(scalar).collect(),
             other => other.and_then(scalar).into_iter().collect(),
         }
@@ -165,6 +209,40 @@ impl IdentityProvider {
         Ok(name)
     }
 
+    /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
+    fn groups_in(&self, value: &Value) -> Option<BTreeSet<String>> {
+        let is_mapped = |text: &str| self.mappings.iter().any(|it| it.provider_group == text);
+        match value {
+            Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
+                self.groups_in(list.first()?)
+            }
+            Value::Array(list) => Some(
+                list.iter()
+                    .map(group_references)
+                    .collect::<Option<Vec<_>>>()?
+                    .into_iter()
+                    .flatten()
+                    .collect(),
+            ),
+            // Zitadel sends each role as a key.
+            Value::Object(roles)
+                if roles.values().all(|it| {
+                    it.as_object().is_some_and(|it| it.values().all(Value::is_string))
+                }) =>
+            {
+                Some(roles.keys().cloned().collect())
+            }
+            // This is either a list in one string, or one group that is named like such a list.
+            Value::String(text)
+                if !is_mapped(text)
+                    && text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped) =>
+            {
+                None
+            }
+            one => Some(group_references(one)?.into_iter().collect()),
+        }
+    }
+
     /// Returns the mappings that apply to the user.
     ///
     /// A missing claim is an error, not an empty list: policies can forbid things to a group, so
@@ -174,13 +252,17 @@ impl IdentityProvider {
         claims: &Claims,
     ) -> Result<BTreeSet<GroupMapping>, Refusal> {
         let claim = &self.settings.groups_claim;
-        let is_sent = matches!(claims.0.get(claim), Some(Value::Array(_) | Value::String(_)));
-        if !is_sent && !self.mappings.is_empty() {
+        if self.mappings.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        if claims.lacks(claim) {
             return Err(Refusal::Login(format!(
                 "the identity provider sent no `{claim}` claim; some providers omit it for a user with no groups or with too many. Ask an administrator to check your groups there"
             )));
         }
-        let groups: BTreeSet<String> = claims.values(claim).into_iter().collect();
+        let groups = claims.get(claim).and_then(|it| self.groups_in(it)).ok_or_else(|| {
+            Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
+        })?;
         let applies = |mapping: &&GroupMapping| groups.contains(&mapping.provider_group);
         Ok(self.mappings.iter().filter(applies).cloned().collect())
     }

@@ -58,7 +58,9 @@ pub(super) fn log_in_user(
     });
     match provider.granted_mappings(claims) {
         // Provisioned groups make the claim optional.
-        Err(_) if provider.directory.has_groups_of(&id) => {}
+        Err(_)
+            if provider.directory.has_groups_of(&id)
+                && claims.lacks(&provider.settings.groups_claim) => {}
         claimed => granted.extend(claimed?),
     }
     let groups = groups_with(state, &id, &granted);

@@ -2,6 +2,8 @@
 //!
 //! These types are stored in events, so their names and fields never change (C1).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use writ_model::{EventSeq, GroupName, PrincipalId, ProviderName, WorkloadName};
 
@@ -13,6 +15,10 @@ use crate::refusal::Refusal;
 
 /// The hosts that may be reached without TLS.
 const LOOPBACK_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
+/// The scopes besides `openid` that are requested if the provider lists them.
+pub const USUAL_SCOPES: [&str; 4] = ["email", "profile", "offline_access", "groups"];
+/// The parameters of an authorization request on which the security of the flow depends.
+const OWN_PARAMETERS: &str = "client_id code_challenge code_challenge_method nonce redirect_uri request request_uri response_mode response_type scope state";
 /// Anyone can create an account at this issuer.
 const GOOGLE: &str = "https://accounts.google.com";
 
@@ -66,6 +72,12 @@ pub struct ProviderSettings {
     pub sealed_client_secret: Option<String>,
     /// Scopes to request in addition to the standard ones.
     pub scopes: Vec<String>,
+    /// Standard scopes not to request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted_scopes: Vec<String>,
+    /// Further parameters of the browser's authorization request.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub authorization_parameters: BTreeMap<String, String>,
     /// The claim from which a new user's name is taken. `None` selects a verified `email`, or else
     /// `preferred_username`.
     pub name_claim: Option<String>,
@@ -147,6 +159,8 @@ impl ProviderSettings {
             client_id,
             sealed_client_secret: None,
             scopes: Vec::new(),
+            omitted_scopes: Vec::new(),
+            authorization_parameters: BTreeMap::new(),
             name_claim: None,
             subject_is_oid: false,
             groups_claim: "groups".to_owned(),
@@ -161,6 +175,20 @@ impl ProviderSettings {
         check_text("the groups claim", &self.groups_claim)?;
         short("the client secret", self.sealed_client_secret.as_deref().unwrap_or_default())?;
         short("the list of scopes", &self.scopes.join(" "))?;
+        short("the authorization parameters", &format!("{:?}", self.authorization_parameters))?;
+        if let Some(name) =
+            OWN_PARAMETERS.split(' ').find(|it| self.authorization_parameters.contains_key(*it))
+        {
+            return Err(Refusal::Invalid(format!("Writ controls the parameter {name}; remove it")));
+        }
+        if let Some(scope) =
+            self.omitted_scopes.iter().find(|it| !USUAL_SCOPES.contains(&it.as_str()))
+        {
+            return Err(Refusal::Invalid(format!(
+                "the scope {scope:?} cannot be omitted; only these can: {}",
+                USUAL_SCOPES.join(", ")
+            )));
+        }
         self.name_claim.iter().try_for_each(|claim| check_text("the name claim", claim))?;
         if self.issuer.url == GOOGLE && self.required_claims.0.is_empty() {
             return Err(Refusal::Invalid(

@@ -327,7 +327,9 @@ pub(crate) fn removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) 
 }
 
 pub(crate) fn diverged(state: &mut ControlState, actor: &ActorName, name: &EdgeId, reason: &str) {
-    if *actor == ActorName::System {
+    if *actor == ActorName::System && reason == crate::restore::UNDECLARED {
+        state.log.node_ahead = Some(name.clone());
+    } else if *actor == ActorName::System {
         state.log.diverged = Some(reason.to_owned());
     } else if let Some(node) = state.nodes.get_mut(name) {
         node.diverged = true;

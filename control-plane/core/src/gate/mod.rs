@@ -95,7 +95,7 @@ fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
         (Identity(IdentityCommand::Invite { .. }), Event::InvitationIssued { .. })
         | (
             Cluster(ClusterCommand::SetAdministratorRule { .. }),
-            Event::TwoAdministratorRuleSet { .. },
+            Event::TwoAdministratorRuleSet { .. } | Event::TwoAdministratorOptionsSet { .. },
         )
         | (Cluster(ClusterCommand::InviteNode { .. }), Event::ControlNodeInvited { .. })
         | (

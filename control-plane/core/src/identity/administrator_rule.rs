@@ -11,6 +11,7 @@ use crate::GROUP_ADMINS;
 use crate::command::Submission;
 use crate::decide::{CommandContext, seal};
 use crate::event::{ActorName, Event};
+use crate::gate::options::RuleOptions;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -53,6 +54,17 @@ impl ControlState {
     /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
     pub(crate) fn is_person(&self, id: &PrincipalId) -> bool {
         id.kind() == PrincipalKind::User && (id.name() != BOOTSTRAP_USER || !self.has_two_people())
+    }
+
+    /// Iterates over the people in `admins` who can log in. This only informs users; the rule does not depend on it.
+    pub fn available_administrators(&self, at: Timestamp) -> impl Iterator<Item = &PrincipalId> {
+        let can_log_in = move |id| {
+            self.credentials.federation.accounts.contains_key(id)
+                || !self.login_keys(id, at).is_empty()
+        };
+        self.principals.keys().filter(move |id| {
+            self.is_person(id) && self.is_member(id, &[GROUP_ADMINS]) && can_log_in(id)
+        })
     }
 
     fn has_two_people(&self) -> bool {
@@ -104,7 +116,11 @@ pub(crate) fn set(
         return Err(Refusal::Conflict("the rule needs you and another person to have logged in as administrators; add one first".to_owned()));
     }
     let cause = person.map_or(RuleChangeCause::Recovery, |_| RuleChangeCause::Command);
-    Ok(vec![Event::TwoAdministratorRuleSet { enabled, cause }])
+    // The next administrator may have no single sign-on, and could then approve nothing.
+    let options = RuleOptions { step_up: false, ..state.rule_options.clone() };
+    let reset = (person.is_none() && state.rule_options.step_up)
+        .then_some(Event::TwoAdministratorOptionsSet { options });
+    Ok([Event::TwoAdministratorRuleSet { enabled, cause }].into_iter().chain(reset).collect())
 }
 
 /// Returns the event that turns the rule on, if `events` bring a second administrator.

@@ -58,6 +58,12 @@ pub(crate) fn new_groups(
 
 pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
     short("the display name", &new.display_name)?;
+    if !new.temporary.is_empty() {
+        return Err(Refusal::Invalid(
+            "a new principal cannot have temporary groups; request the access afterwards"
+                .to_owned(),
+        ));
+    }
     let new = &Principal { token_generation: 0, temporary: Vec::new(), ..new.clone() };
     if let Some(known) = state.principals.get(&new.id) {
         if (Principal { token_generation: 0, temporary: Vec::new(), ..known.clone() }) == *new {

@@ -81,13 +81,9 @@ fn set(
             .cloned()
             .collect()
     };
-    let (added, removed) = (only_in(&members, &old), only_in(&old, &members));
-    if let Some(unknown) = added.iter().find(|member| !directory.users.contains_key(member)) {
-        return Err(refusal(
-            "invalidValue",
-            format!("member {unknown:?} is not a provisioned user"),
-        ));
-    }
+    let (mut added, removed) = (only_in(&members, &old), only_in(&old, &members));
+    // A deleted user or a nested group must not keep the other members from changing. The answer omits it.
+    added.retain(|member| directory.users.contains_key(member));
     // A new name can change the mappings of every member.
     let is_renamed = before.is_none_or(|group| group.resource.attributes != resource.attributes);
     let all = is_renamed.then(|| members.keys()).into_iter().flatten();

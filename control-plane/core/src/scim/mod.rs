@@ -94,9 +94,11 @@ pub struct ScimDirectory {
     by_name: PersistentMap<String, String>,
     /// The id of each user, by principal.
     by_principal: PersistentMap<PrincipalId, String>,
+    /// The id and the last state of each user that the provider deleted and has not created again.
+    deleted: PersistentMap<PrincipalId, (String, ScimUser)>,
 }
 
-fn is_uuid(text: &str) -> bool {
+pub(crate) fn is_uuid(text: &str) -> bool {
     text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
         && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
@@ -196,12 +198,20 @@ pub(crate) fn decide(
 /// that SCIM no longer enables them.
 pub(crate) fn overridden(state: &ControlState, principal: &PrincipalId) -> Vec<Event> {
     let event = |(name, provider): (&ProviderName, &IdentityProvider)| {
-        let id = provider.directory.by_principal.get(principal)?;
-        let user = provider.directory.users.get(id).filter(|user| user.disabled_by_scim)?;
+        let directory = &provider.directory;
+        let deleted = directory.deleted.get(principal).map(|(id, user)| (id, user));
+        let present = directory
+            .by_principal
+            .get(principal)
+            .and_then(|id| Some((id, directory.users.get(id)?)));
+        let (id, user) = present.or(deleted).filter(|(_, user)| user.disabled_by_scim)?;
         let user = ScimUser { disabled_by_scim: false, ..user.clone() };
-        Some(Event::ScimUserSet { provider: name.clone(), id: id.clone(), user })
+        let set = Event::ScimUserSet { provider: name.clone(), id: id.clone(), user };
+        Some([set].into_iter().chain(
+            deleted.map(|_| Event::ScimResourceDeleted { provider: name.clone(), id: id.clone() }),
+        ))
     };
-    state.credentials.federation.providers.iter().filter_map(event).collect()
+    state.credentials.federation.providers.iter().filter_map(event).flatten().collect()
 }
 
 /// Applies a SCIM event to the state.
@@ -222,7 +232,11 @@ impl ScimDirectory {
         match event {
             Event::ScimUserSet { id, user, .. } => {
                 self.remove_user(id);
-                self.by_name.insert(user.resource.name_key(), id.clone());
+                self.deleted.remove(&user.principal);
+                // `overridden` also updates a deleted user, whose name may belong to a successor.
+                if !self.by_name.contains_key(&user.resource.name_key()) {
+                    self.by_name.insert(user.resource.name_key(), id.clone());
+                }
                 self.by_principal.insert(user.principal.clone(), id.clone());
                 self.users.insert(id.clone(), user.clone());
             }
@@ -234,6 +248,9 @@ impl ScimDirectory {
             }
             Event::ScimResourceDeleted { id, .. } => {
                 self.groups.remove(id);
+                if let Some(user) = self.users.get(id) {
+                    self.deleted.insert(user.principal.clone(), (id.clone(), user.clone()));
+                }
                 self.remove_user(id);
                 let joined = self.groups.iter().filter(|(_, group)| group.members.contains_key(id));
                 for group in joined.map(|(group, _)| group.clone()).collect::<Vec<_>>() {
@@ -246,7 +263,9 @@ impl ScimDirectory {
 
     fn remove_user(&mut self, id: &String) {
         if let Some(old) = self.users.remove(id) {
-            self.by_name.remove(&old.resource.name_key());
+            if self.by_name.get(&old.resource.name_key()) == Some(id) {
+                self.by_name.remove(&old.resource.name_key());
+            }
             self.by_principal.remove(&old.principal);
         }
     }

@@ -34,6 +34,8 @@ pub struct ScimQuery {
 pub struct DirectoryReader<'a> {
     /// The directory.
     pub directory: &'a ScimDirectory,
+    /// The principals, which say whether a user is active.
+    pub principals: &'a crate::PersistentMap<writ_model::PrincipalId, writ_model::Principal>,
     /// The URL of the SCIM service, without a trailing slash.
     pub base_url: &'a str,
     /// Formats a time as RFC 3339.
@@ -120,6 +122,13 @@ impl DirectoryReader<'_> {
             "created": (self.format_time)(resource.created),
             "lastModified": (self.format_time)(resource.modified),
         });
+        let principal =
+            self.directory.users.get(id).and_then(|it| self.principals.get(&it.principal));
+        if let Some(principal) =
+            principal.filter(|it| it.disabled || resource.attributes.contains_key("active"))
+        {
+            rendered["active"] = json!(!principal.disabled);
+        }
         if let Some(members) = members.filter(|_| with_members) {
             let member = |id| json!({ "value": id, "$ref": location(ResourceKind::User, id) });
             rendered["members"] = members.keys().map(member).collect();
@@ -129,7 +138,15 @@ impl DirectoryReader<'_> {
 }
 
 fn parse_filter(text: &str) -> Result<Filter, Refusal> {
-    let filter = (text.len() <= FILTER_BYTES_MAX).then(|| text.parse().ok()).flatten();
+    // Entra ID sends `emails[type eq "work"].value eq "…"`, which RFC 7644 allows only in a PATCH path.
+    let with_part = || {
+        let (list, rest) = text.split_once('[')?;
+        let (selection, test) = rest.split_once("].")?;
+        matches!(test.parse(), Ok(Filter::Attr(_)))
+            .then(|| format!("{list}[({selection}) and {test}]").parse().ok())?
+    };
+    let filter =
+        (text.len() <= FILTER_BYTES_MAX).then(|| text.parse().ok().or_else(with_part)).flatten();
     filter.ok_or_else(|| refusal("invalidFilter", "the filter is invalid or too long"))
 }
 

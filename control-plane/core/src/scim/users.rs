@@ -40,8 +40,14 @@ pub(super) fn decide(
         None => find_or_create(context, id, &resource, active == Some(false))?,
     };
     let is_new = !events.is_empty();
-    let mut disabled_by_scim = before.is_some_and(|user| user.disabled_by_scim);
-    match active {
+    // C7: somebody who returns gets back no guarded group that was assigned by hand.
+    let returns = directory
+        .deleted
+        .get(&principal)
+        .map(|it| &it.1)
+        .filter(|_| context.state.are_open(&context.state.groups_of(&principal)));
+    let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
+    match active.or(returns.map(|_| true)) {
         _ if is_new => disabled_by_scim = active == Some(false),
         _ if !context.owns(&principal) => {}
         Some(false) => {
@@ -108,6 +114,8 @@ fn find_or_create(
     let name = resource.text("userName").unwrap_or_default();
     let id =
         user_id_from_name(name).map_err(|e| refusal("invalidValue", format!("userName: {e}")))?;
+    let id =
+        if provider.directory.deleted.contains_key(&id) { successor(context, &id) } else { id };
     if state.principals.contains_key(&id) {
         return Err(refusal(
             "uniqueness",
@@ -131,13 +139,33 @@ fn find_or_create(
     Ok((id, events))
 }
 
+/// Returns the ID for a new account with the name of a deleted user, such as `kim-2@example.com`.
+///
+/// C6: this may be another person, who must not get the first one's records or the rules that name them.
+fn successor(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId {
+    let (name, domain) =
+        first.name().split_at(first.name().find('@').unwrap_or(first.name().len()));
+    let mut numbered =
+        (2..100).flat_map(|number| user_id_from_name(&format!("{name}-{number}{domain}")));
+    numbered.find(|it| !context.state.principals.contains_key(it)).unwrap_or_else(|| first.clone())
+}
+
 /// Disables the principal and takes away its mapped groups. The principal stays, because the audit
 /// log names it.
 fn delete(context: WriteContext<'_>, id: &str, known: &ScimUser) -> Result<Vec<Event>, Refusal> {
     let user = &known.principal;
     let mut events = context.disable_account_owner(&known.resource, user)?;
     if context.owns(user) {
-        events.extend(principals::disable(context.state, user)?);
+        let disabled = principals::disable(context.state, user)?;
+        if !disabled.is_empty() {
+            let user = ScimUser { disabled_by_scim: true, ..known.clone() };
+            events.push(Event::ScimUserSet {
+                provider: context.name.clone(),
+                id: id.to_owned(),
+                user,
+            });
+        }
+        events.extend(disabled);
         events.extend(memberships::regrant(context.state, context.at, [(user, BTreeSet::new())])?);
     }
     events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });

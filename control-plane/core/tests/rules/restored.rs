@@ -96,7 +96,7 @@ fn what_was_given_before_the_copy_opens_nothing() {
         assert!(matches!(world.redeem("user:dana", 1), Err(Refusal::Invitation(_))));
         assert!(matches!(world.refused(node("edge-2"), enroll()), Refusal::JoinToken(_)));
         // What is given from now on is good, whoever else comes back.
-        world.invite("user:ada", "user:dana", 2);
+        world.approved(person(ADA), BOB, world.invitation("user:dana", 2));
         let further = pass(Epoch(world.state.epoch.0 + 7), Some(900), None);
         world.ok(node("edge-1"), further);
         world.redeem("user:dana", 2).expect("given after the copy");
@@ -227,5 +227,22 @@ fn a_configuration_is_adopted_only_for_a_day_after_a_declared_restore() {
             (*world.state.policies == policy_files("forged"), !events.is_empty()),
             (is_adopted, is_adopted)
         );
+    }
+}
+
+#[test]
+fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
+    use fleet::FleetCommand::{NoteNodeAhead, ReportLogDiverged};
+    use writ_control_core::{ActorName, restore};
+    let (mut world, name) = (World::new(), || "edge-1".parse().expect("name"));
+    let held =
+        HeldConfigVersion { epoch: Epoch(99), event: Some(EventSeq(99)), signed_at: world.now };
+    for is_declared in [false, true] {
+        world.ok(ActorName::System, NoteNodeAhead { node: name(), held, is_declared }.into());
+        world.ok(
+            ActorName::System,
+            ReportLogDiverged { source: name(), reason: "other events".into() }.into(),
+        );
+        assert_eq!(restore::is_undeclared(&world.state), !is_declared);
     }
 }

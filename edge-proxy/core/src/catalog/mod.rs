@@ -98,7 +98,7 @@ pub const DROP_MARK: &str = "RELEASE SAVEPOINT writ_probe";
 /// The cost is one pass over `pg_attribute`: about 1 to 3 ms with few tables, and 30 to 50 ms for a
 /// thousand tables of ten columns on a busy machine.
 pub const CATALOG_FINGERPRINT_QUERY: &str = r#"
-SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
+SELECT pg_catalog.concat_ws(' ',
   pg_catalog.current_setting('server_version_num'),
   (SELECT pg_catalog.concat_ws(':', pg_catalog.count(*), pg_catalog.sum(
       pg_catalog.hashtextextended(pg_catalog.concat_ws(':', c.xmin::pg_catalog.text,
@@ -186,7 +186,7 @@ SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
   (SELECT pg_catalog.string_agg(n.nspname::pg_catalog.text, ',' ORDER BY n.oid)
     FROM pg_catalog.pg_namespace AS n
     WHERE pg_catalog.left(n.nspname::pg_catalog.text, 3) OPERATOR(pg_catalog.<>) 'pg_')
-))
+)
 "#;
 
 /// Returns one row of text columns that describes name resolution in the current session. See

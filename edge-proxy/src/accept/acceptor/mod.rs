@@ -65,8 +65,8 @@ pub struct ClientAcceptor {
     pub tls: tls::ServerTlsProvider,
     /// Authenticates clients.
     pub authenticator: Authenticator,
-    /// Allows clients to connect without TLS.
-    pub plaintext: bool,
+    /// The ways in which clients may connect.
+    pub transport: crate::accept::ClientTransport,
     /// The databases that this edge serves.
     pub databases: Arc<DatabaseRegistry>,
     /// Open sessions.
@@ -141,7 +141,7 @@ struct EstablishedSession {
 
 impl ClientAcceptor {
     /// Serves one connection until it closes.
-    pub async fn receive(self: Arc<Self>, tcp: TcpStream, address: SocketAddr) {
+    pub async fn receive(self: Arc<Self>, mut tcp: TcpStream, address: SocketAddr) {
         let mut login = LoginTrace::begin(self.shared.journal.telemetry(), address);
         let _ = tcp.set_nodelay(true);
         // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
@@ -153,23 +153,29 @@ impl ClientAcceptor {
             return self
                 .not_a_client(address, "too many connections have not sent a startup message");
         };
-        let (acceptor, bound_to) = self.handshake();
-        let opening = Box::pin(async move { open(tcp, &acceptor).await });
+        let ((acceptor, bound_to), proxies) = (self.handshake(), &self.transport.proxies);
+        let opening = Box::pin(async move {
+            let client = proxies.client(&mut tcp, address).await?.map_err(Box::new);
+            open(tcp, &acceptor).await.map(|outcome| (outcome, client))
+        });
         let opening = tokio::time::timeout(self.limits.login_timeout(), opening).await;
         drop(opens);
         match opening {
-            Ok(Ok(HandshakeOutcome::Session(stream, startup))) => {
+            Ok(Ok((HandshakeOutcome::Session(mut stream, startup), Err(refusal)))) => {
+                Box::pin(self.turn_away(&mut stream, &startup, address, *refusal)).await;
+            }
+            Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
                 login.step(LoginTraceStep::Tls);
                 let (channel, session) = (SessionChannel::Postgres, (self.session_id)());
                 let origin =
                     ClientOrigin { address, bound_to, is_tls: stream.is_tls(), channel, session };
                 self.session(stream, startup, Box::new(origin), login).await;
             }
-            Ok(Ok(HandshakeOutcome::Cancel(stream, request))) => {
-                self.cancel(&request, address).await;
+            Ok(Ok((HandshakeOutcome::Cancel(stream, request), client))) => {
+                self.cancel(&request, client.unwrap_or(address)).await;
                 part(stream).await;
             }
-            Ok(Ok(HandshakeOutcome::Nothing(reason))) => self.not_a_client(address, &reason),
+            Ok(Ok((HandshakeOutcome::Nothing(reason), _))) => self.not_a_client(address, &reason),
             Ok(Err(error)) => self.not_a_client(address, &error.to_string()),
             Err(_) => self.not_a_client(address, "timed out waiting for the startup message"),
         }
@@ -386,7 +392,7 @@ impl ClientAcceptor {
         origin: &ClientOrigin,
         login: &mut LoginTrace,
     ) -> Result<AdmittedClient, ClientRefusal> {
-        if matches!(stream, ClientStream::Plain(_)) && !self.plaintext {
+        if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
             return Err(tls_only());
         }
         self.drain.admit()?;

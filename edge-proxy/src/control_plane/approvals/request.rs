@@ -44,7 +44,7 @@ pub(super) fn request(
         rows_estimate,
         approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
         quorum: ask.terms.quorum,
-        expires_ms: ask.terms.expires.0,
+        timeout_ms: ask.terms.expires.0,
         reason: ask.terms.reason.clone(),
         rules: ask.rules.clone(),
         epoch: ask.epoch.0,

@@ -94,3 +94,15 @@ fn an_upgraded_cluster_keeps_the_rule_whatever_happens_to_an_administrator() {
         }
     }
 }
+
+#[test]
+fn a_recovery_ends_step_up() {
+    let mut world = super::provisioning::with_scim(World::with_one_administrator());
+    world.ok(person(ADA), super::config_changes::options(&[], true));
+    let mut world = world.and_bob();
+    let request = world.propose(&person(ADA), &set(false));
+    world.refused(person(BOB), approve(&request, &set(false)));
+    world.ok(ActorName::System, set(false));
+    world.ok(person(ADA), set(true));
+    world.approved(person(ADA), BOB, set(false));
+}

@@ -1,0 +1,250 @@
+//! Verifies a database server's certificate as libpq does.
+//!
+//! rustls accepts only the forms that the web allows. The PostgreSQL manual's commands make others: X.509 version 1, a
+//! self-signed CA certificate as the server's own, and a host name only in the subject. These are accepted from a private CA.
+
+use std::net::IpAddr;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
+
+/// The most certificates above the server's own.
+const CHAIN_MAX: u32 = 6;
+
+/// The issuers whose certificates are accepted.
+#[derive(Debug)]
+pub(super) enum TrustedIssuers {
+    /// The handshake must only prove that the server has the certificate's key.
+    Any,
+    System(Vec<CertificateDer<'static>>),
+    /// The certificates in the database's CA file.
+    Private(Vec<CertificateDer<'static>>),
+}
+
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    pub(super) issuers: TrustedIssuers,
+    pub(super) checks_name: bool,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
+    X509Certificate::from_der(der).map(|it| it.1).map_err(|_| CertificateError::BadEncoding)
+}
+
+fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let (now, period) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
+    if now < period.not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > period.not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    Ok(())
+}
+
+/// Checks the period and the extensions. A restriction that is not enforced here refuses the certificate.
+fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    check_period(certificate, now)?;
+    certificate.extensions().iter().try_for_each(|extension| match extension.parsed_extension() {
+        ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth => {
+            Err(CertificateError::InvalidPurpose)
+        }
+        ParsedExtension::ExtendedKeyUsage(_)
+        | ParsedExtension::BasicConstraints(_)
+        | ParsedExtension::KeyUsage(_)
+        | ParsedExtension::SubjectAlternativeName(_) => Ok(()),
+        ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. } => {
+            Err(CertificateError::UnhandledCriticalExtension)
+        }
+        _ if extension.critical => Err(CertificateError::UnhandledCriticalExtension),
+        _ => Ok(()),
+    })
+}
+
+/// Returns true for a CA that may have `below` further CAs under it.
+fn may_issue(issuer: &X509Certificate<'_>, below: u32) -> bool {
+    let constraints = issuer.basic_constraints().ok().flatten().map(|it| it.value);
+    constraints.is_some_and(|it| it.ca && it.path_len_constraint.is_none_or(|max| below <= max))
+        && issuer.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()))
+}
+
+/// Returns those of `roots` that may be above the certificates in `sent`. rustls checks nothing about a trust anchor.
+fn anchors(
+    roots: &[CertificateDer<'static>],
+    sent: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Vec<CertificateDer<'static>> {
+    let may_anchor = |root: &&CertificateDer<'_>| {
+        let below = u32::try_from(sent.iter().filter(|it| it.as_ref() != root.as_ref()).count())
+            .unwrap_or(u32::MAX);
+        parse(root).is_ok_and(|it| may_issue(&it, below) && check_period(&it, now).is_ok())
+    };
+    roots.iter().filter(may_anchor).cloned().collect()
+}
+
+fn has_signed(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    issuer.subject() == certificate.issuer()
+        && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
+            .contains(&certificate.signature_algorithm.algorithm)
+        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+}
+
+/// Checks that `own` is one of `roots`, or that a chain of CAs leads from it to one.
+fn check_chain(
+    own: &X509Certificate<'_>,
+    sent: &[CertificateDer<'_>],
+    roots: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let (sent, roots): (Vec<_>, Vec<_>) =
+        (sent.iter().flat_map(parse).collect(), roots.iter().flat_map(parse).collect());
+    let mut current = own;
+    for below in 0..=CHAIN_MAX {
+        check_usable(current, now)?;
+        if roots.contains(current) {
+            return Ok(());
+        }
+        // Version 1 has no extensions, so only the CA file can make such a certificate a CA.
+        let is_old_root = |it: &X509Certificate<'_>| {
+            it.version() == X509Version::V1 && it.subject() == it.issuer() && roots.contains(it)
+        };
+        let issuers = roots
+            .iter()
+            .chain(&sent)
+            .filter(|it| (may_issue(it, below) || is_old_root(it)) && has_signed(it, current));
+        // The file may also have an expired certificate of the same CA.
+        current = issuers
+            .min_by_key(|it| check_usable(it, now).is_err())
+            .ok_or(CertificateError::UnknownIssuer)?;
+    }
+    Err(CertificateError::UnknownIssuer)
+}
+
+/// Checks the names that are text. The common name counts only if no alternative name is of the host's kind.
+fn check_name(
+    own: &X509Certificate<'_>,
+    expected: &ServerName<'_>,
+) -> Result<(), CertificateError> {
+    let host = expected.to_str();
+    let is_address = host.parse::<IpAddr>().is_ok();
+    let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
+    let (mut names, mut has_kind) = (Vec::new(), false);
+    for name in alternatives.iter().flat_map(|it| &it.value.general_names) {
+        match name {
+            GeneralName::DNSName(name) => {
+                names.push(*name);
+                has_kind |= !is_address;
+            }
+            GeneralName::IPAddress(_) => has_kind |= is_address,
+            _ => {}
+        }
+    }
+    names.extend(
+        own.subject()
+            .iter_common_name()
+            .next()
+            .and_then(|it| it.as_str().ok())
+            .filter(|_| !has_kind),
+    );
+    let parent = host.split_once('.').filter(|_| !is_address).map(|it| format!("*.{}", it.1));
+    if names.iter().any(|it| {
+        it.eq_ignore_ascii_case(&host)
+            || parent.as_ref().is_some_and(|own| it.eq_ignore_ascii_case(own))
+    }) {
+        return Ok(());
+    }
+    Err(CertificateError::NotValidForNameContext {
+        expected: expected.to_owned(),
+        presented: names.iter().map(|it| format!("{it:?}")).collect(),
+    })
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let has_name = || {
+            if self.checks_name {
+                verify_server_name(&ParsedCertificate::try_from(own)?, host)
+            } else {
+                Ok(())
+            }
+        };
+        let as_on_the_web = |roots: &[CertificateDer<'static>]| {
+            let mut store = RootCertStore::empty();
+            store.add_parsable_certificates(roots.iter().cloned());
+            verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(own)?,
+                &store,
+                sent,
+                now,
+                self.algorithms.all,
+            )?;
+            has_name()
+        };
+        match &self.issuers {
+            TrustedIssuers::Any => {}
+            TrustedIssuers::System(roots) => as_on_the_web(roots)?,
+            TrustedIssuers::Private(roots) if as_on_the_web(&anchors(roots, sent, now)).is_ok() => {
+            }
+            TrustedIssuers::Private(roots) => {
+                let own = parse(own)?;
+                check_chain(&own, sent, roots, now)?;
+                has_name().or_else(|_| check_name(&own, host))?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let parsed = parse(own)?;
+        if parsed.version() != X509Version::V1 {
+            return verify_tls12_signature(message, own, signed, &self.algorithms);
+        }
+        let key = &parsed.public_key().subject_public_key.data;
+        let mut algorithms =
+            self.algorithms.mapping.iter().filter(|it| it.0 == signed.scheme).flat_map(|it| it.1);
+        let is_valid =
+            algorithms.any(|it| it.verify_signature(key, message, signed.signature()).is_ok());
+        is_valid
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or(CertificateError::BadSignature.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature_with_raw_key(
+            message,
+            &parse(own)?.public_key().raw.into(),
+            signed,
+            &self.algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

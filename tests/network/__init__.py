@@ -1,0 +1,1 @@
+"""The edge between real load balancers and differently configured database servers."""
