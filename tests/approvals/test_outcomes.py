@@ -78,8 +78,10 @@ def test_a_revoked_session_reports_every_write_that_committed(dev):
 
 
 def test_a_write_that_does_not_answer_has_an_unknown_outcome(dev):
+    # One cancel request can interrupt twice, because PostgreSQL signals both the backend and its process group.
     create(dev, "stuck", "CREATE TABLE stuck (n int); CREATE FUNCTION resist() RETURNS trigger LANGUAGE plpgsql AS "
-           "$$ BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(60); END $$;"
+           "$$ BEGIN BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(60); END;"
+           "EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(60); END $$;"
            "CREATE TRIGGER resist AFTER INSERT ON stuck FOR EACH ROW EXECUTE FUNCTION resist()")
     connect = service(dev, "stubborn")
     with ThreadPoolExecutor(2) as threads:

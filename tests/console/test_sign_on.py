@@ -76,7 +76,7 @@ def test_step_up_needs_a_login_after_the_request(dev, chromium):
     logged_in = time.time()
     until("that login to be old", lambda: time.time() > logged_in + 4)
     page.goto("/inbox")
-    page.goto(post(page, url, vote="approve").headers["refresh"].removeprefix("0; url=").replace("&prompt=login&max_age=0", ""))
+    page.goto(post(page, url, vote="approve").headers["refresh"].removeprefix("0; url=").replace("&prompt=login", "").replace("&max_age=0", ""))
     shows(page, "did not authenticate you again")
     for account, result in (colleague, "That is another account"), (dba, "The statement was sent to the database."):
         assert [request["votes"] for request in dev.pending()] == [[]]
