@@ -189,51 +189,42 @@ fn query(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
     }
 }
 
-/// Returns the assignments of the SQL statements in a PL/pgSQL block. A loop's record can come from any table in the block.
-fn of_block(block: &pb::DoStmt) -> Option<Vec<ColumnAssignment>> {
-    use pb::Token as T;
-    let (_, body) = crate::ddl::do_blocks::body(block)?;
-    let mut tokens = pg_query::scan(body).ok()?.tokens;
-    tokens.retain(|it| !matches!(it.token(), T::SqlComment | T::CComment));
-    let text = |tokens: &[pb::ScanToken]| {
-        body.get(
-            usize::try_from(tokens.first()?.start).ok()?
-                ..usize::try_from(tokens.last()?.end).ok()?,
-        )
-    };
-    let is_keyword = |it: &pb::ScanToken| {
-        matches!(it.token(), T::Ascii59 | T::BeginP)
-            || text(&[*it]).is_some_and(|it| it.eq_ignore_ascii_case("loop"))
-    };
-    let (mut read, mut found) = (BTreeSet::new(), Vec::new());
-    for part in tokens.split(is_keyword) {
-        // RETURNING … INTO is not SQL.
-        let part = part.split(|it| it.token() == T::Returning).next()?;
-        let from = |starts: &[T]| {
-            text(part.get(part.iter().position(|it| starts.contains(&it.token()))?..)?)
-        };
-        found.extend(
-            from(&[T::Update, T::Insert, T::Create, T::Alter, T::With])
-                .map(column_assignments)
-                .unwrap_or_default(),
-        );
-        if let Some(query) = from(&[T::Select]) {
-            let names = parse::with_stack(query, 0, || {
-                let mut names = NameCollector::default();
-                parse::parse(query)?.stmts.iter_mut().for_each(|it| it.stmt.children(&mut names));
-                Ok(Some(names.tables))
-            });
-            read.extend(names.unwrap_or_default());
+/// Returns the tables that a query reads, and the columns from which it computes each of its results.
+pub(super) fn query_sources(text: &str) -> (BTreeSet<String>, Vec<(String, BTreeSet<String>)>) {
+    let found = parse::with_stack(text, 0, || {
+        let mut names = NameCollector::default();
+        let mut select = query(parse::parse(text)?.stmts.pop().and_then(|it| it.stmt));
+        names.sources(&mut *select);
+        let results = select.target_list.iter_mut().map(|value| {
+            let sources = names.sources(value);
+            (
+                names.aliases.last().map(|it| it.0.clone()).unwrap_or_default(),
+                resolve(&names.aliases, sources),
+            )
+        });
+        let results = results.collect();
+        Ok(Some((names.tables, results)))
+    });
+    found.unwrap_or_default()
+}
+
+/// Adds the sources of the aliases among `names`. An alias comes after those that it uses.
+pub(super) fn resolve(
+    aliases: &[(String, BTreeSet<String>)],
+    mut names: BTreeSet<String>,
+) -> BTreeSet<String> {
+    for (alias, sources) in aliases.iter().rev() {
+        if names.contains(alias) {
+            names.extend(sources.clone());
         }
     }
-    found.iter_mut().for_each(|it| it.source_tables.extend(read.clone()));
-    Some(found)
+    names
 }
 
 fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
     let mut names = NameCollector::default();
     let target = match statement {
-        NodeEnum::DoStmt(it) => return of_block(&it).unwrap_or_default(),
+        NodeEnum::DoStmt(it) => return super::blocks::assignments(&it).unwrap_or_default(),
         NodeEnum::UpdateStmt(mut it) => {
             names.sources(&mut it.with_clause);
             names.sources(&mut it.from_clause);
@@ -268,19 +259,11 @@ fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
     };
     let Some(target) = target else { return Vec::new() };
     let NameCollector { tables, aliases, assigned, .. } = names;
-    let resolved = |(column, mut source_columns): (_, BTreeSet<String>)| {
-        // An outer query's names come after those that it uses.
-        for (alias, sources) in aliases.iter().rev() {
-            if source_columns.contains(alias) {
-                source_columns.extend(sources.clone());
-            }
-        }
-        ColumnAssignment {
-            table: target.relname.clone(),
-            column,
-            source_tables: tables.clone(),
-            source_columns,
-        }
+    let resolved = |(column, sources)| ColumnAssignment {
+        table: target.relname.clone(),
+        column,
+        source_tables: tables.clone(),
+        source_columns: resolve(&aliases, sources),
     };
     assigned.into_iter().filter(|it| !it.1.is_empty()).map(resolved).collect()
 }

@@ -528,6 +528,7 @@ impl<'a> LineagePass<'a> {
 
 mod accumulator;
 pub(crate) mod assignments;
+mod blocks;
 mod expression;
 mod helpers;
 mod masked;

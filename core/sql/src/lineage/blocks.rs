@@ -1,0 +1,205 @@
+//! Follows values through the variables and the constant dynamic SQL of a PL/pgSQL block.
+
+use std::collections::BTreeSet;
+
+use pg_query::protobuf::{DoStmt, Token as T};
+use writ_model::lineage::ColumnAssignment;
+
+use super::assignments::{column_assignments, query_sources, resolve};
+
+/// A token with its text.
+type Word<'a> = (T, &'a str);
+
+fn words(text: &str) -> Option<Vec<Word<'_>>> {
+    let tokens = pg_query::scan(text)
+        .ok()?
+        .tokens
+        .into_iter()
+        .filter(|it| !matches!(it.token(), T::SqlComment | T::CComment));
+    tokens
+        .map(|it| {
+            Some((
+                it.token(),
+                text.get(usize::try_from(it.start).ok()?..usize::try_from(it.end).ok()?)?,
+            ))
+        })
+        .collect()
+}
+
+fn text(words: &[Word<'_>]) -> String {
+    words.iter().map(|it| it.1).collect::<Vec<_>>().join(" ")
+}
+
+fn name((_, text): &Word<'_>) -> String {
+    if text.starts_with('"') { text.trim_matches('"').to_owned() } else { text.to_lowercase() }
+}
+
+/// Splits `words` before the first of `tokens`.
+fn split_at<'w, 'a>(
+    words: &'w [Word<'a>],
+    tokens: &[T],
+) -> Option<(&'w [Word<'a>], &'w [Word<'a>])> {
+    words.iter().position(|it| tokens.contains(&it.0)).map(|at| words.split_at(at))
+}
+
+/// Returns the comma-separated variables at the start of `words`, and the rest.
+fn targets<'w, 'a>(mut words: &'w [Word<'a>]) -> (Vec<String>, &'w [Word<'a>]) {
+    let mut names = Vec::new();
+    while let [_, (T::StrictP, _), next, rest @ ..]
+    | [(T::Into | T::For | T::Ascii44, _), next, rest @ ..] = words
+    {
+        names.push(name(next));
+        words = rest;
+    }
+    (names, words)
+}
+
+/// Returns the value of a string constant.
+fn content(constant: &str) -> Option<String> {
+    match constant.strip_prefix('$') {
+        Some(rest) => rest
+            .split_once('$')
+            .and_then(|(tag, rest)| rest.strip_suffix(&format!("${tag}$")))
+            .map(str::to_owned),
+        None => Some(constant.split_once('\'')?.1.strip_suffix('\'')?.replace("''", "'")),
+    }
+}
+
+/// Returns the SQL that `EXECUTE` runs, with the expressions of its values in their places.
+fn dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
+    let (command, using) = split_at(statement, &[T::Using]).unwrap_or((statement, &[]));
+    let (command, into) = split_at(command, &[T::Into]).unwrap_or((command, &[]));
+    let arguments = |list: &[Word<'_>]| -> Vec<String> {
+        let mut depth = 0;
+        let ends = |it: &Word<'_>| {
+            depth += i32::from(it.0 == T::Ascii40) - i32::from(it.0 == T::Ascii41);
+            depth == 0 && (it.0 == T::Ascii44 || it.1 == "||")
+        };
+        let value = |it: &[Word<'_>]| {
+            if let [(T::Sconst, constant)] = it {
+                content(constant).unwrap_or_default()
+            } else {
+                text(it)
+            }
+        };
+        list.split(ends).map(value).collect()
+    };
+    let mut sql = match command {
+        [_, function, _, list @ .., _] if name(function) == "format" => {
+            let mut values = arguments(list).into_iter();
+            let pattern = values.next()?.replace("%I", "%s").replace("%L", "%s");
+            pattern
+                .split("%s")
+                .map(|it| it.to_owned() + &values.next().unwrap_or_default())
+                .collect()
+        }
+        _ => arguments(command.get(1..)?).concat(),
+    };
+    for (index, value) in using.get(1..).map(arguments).unwrap_or_default().iter().enumerate().rev()
+    {
+        sql = sql.replacen(&format!("${}", index + 1), &format!("({value})"), 1);
+    }
+    Some(format!("{sql} {}", text(into)))
+}
+
+/// The flow of values in a block so far.
+#[derive(Default)]
+struct BlockFlow {
+    /// All tables that the block reads. A variable can come from any of them.
+    tables: BTreeSet<String>,
+    /// The names from which each variable, or each field of a record, is computed.
+    variables: Vec<(String, BTreeSet<String>)>,
+    found: Vec<ColumnAssignment>,
+}
+
+impl BlockFlow {
+    fn store(&mut self, query: &str, variables: Vec<String>) {
+        let (tables, results) = query_sources(query);
+        self.tables.extend(tables);
+        self.variables.extend(variables.into_iter().zip(results.iter().map(|it| it.1.clone())));
+        self.variables.extend(results);
+    }
+
+    fn statement(&mut self, words: &[Word<'_>]) {
+        // RETURNING … INTO is not SQL.
+        let words = split_at(words, &[T::Returning]).map_or(words, |it| it.0);
+        if let Some((_, write)) =
+            split_at(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
+        {
+            self.found.extend(column_assignments(&text(write)));
+        }
+        if let Some((left, [_, value @ ..])) = split_at(words, &[T::ColonEquals]) {
+            // A declaration has its type after the name.
+            let variable = left
+                .rsplit(|it| matches!(it.0, T::Declare | T::Then | T::Else))
+                .next()
+                .and_then(<[_]>::first);
+            self.store(
+                &format!("SELECT {}", text(value)),
+                variable.map(name).into_iter().collect(),
+            );
+        } else if let Some((before, query)) = split_at(words, &[T::Select]) {
+            let (head, into) = split_at(query, &[T::Into]).unwrap_or((query, &[]));
+            let (mut variables, tail) = targets(into);
+            variables
+                .extend(split_at(before, &[T::For]).into_iter().flat_map(|it| targets(it.1).0));
+            self.store(&text(&[head, tail].concat()), variables);
+        }
+    }
+}
+
+/// Returns the assignments of the statements in a block.
+pub(super) fn assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
+    let (_, body) = crate::ddl::do_blocks::body(block)?;
+    let ends =
+        |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
+    let mut flow = BlockFlow::default();
+    for part in words(body)?.split(ends) {
+        let dynamic = split_at(part, &[T::Execute])
+            .and_then(|(before, it)| Some(format!("{} {}", text(before), dynamic_sql(it)?)));
+        match dynamic.as_deref().and_then(words) {
+            Some(inner) => inner.split(ends).for_each(|it| flow.statement(it)),
+            None => flow.statement(part),
+        }
+    }
+    let BlockFlow { tables, variables, mut found } = flow;
+    for assignment in &mut found {
+        assignment.source_tables.extend(tables.clone());
+        assignment.source_columns =
+            resolve(&variables, std::mem::take(&mut assignment.source_columns));
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_followed_through_variables_and_dynamic_sql() {
+        for (is_copied, body) in [
+            (true, "SELECT id, pay INTO STRICT a, b FROM staff; c := b * 12; UPDATE t SET x = c"),
+            (false, "SELECT id, pay INTO a, b FROM staff; c := a * 12; UPDATE t SET x = c"),
+            (
+                true,
+                "FOR a, b IN SELECT id, pay FROM staff LOOP INSERT INTO t (x) VALUES (b); END LOOP",
+            ),
+            (true, "FOR r IN SELECT pay * 2 AS p FROM staff LOOP UPDATE t SET x = r.p; END LOOP"),
+            (
+                true,
+                "IF true THEN c := (SELECT pay FROM staff); END IF; EXECUTE 'UPDATE t SET x = $1' USING c",
+            ),
+            (
+                true,
+                "EXECUTE 'SELECT pay FROM staff' INTO c; EXECUTE 'UPDATE t SET x = ' || quote_literal(c)",
+            ),
+            (true, "EXECUTE format('UPDATE %I SET x = %I * 12 FROM staff', 't', 'pay')"),
+            (true, "EXECUTE $q$UPDATE t SET x = pay FROM staff WHERE 'a' = 'a'$q$"),
+        ] {
+            let found = column_assignments(&format!("DO $$ BEGIN {body}; END $$"));
+            let [one] = &found[..] else { panic!("{body}: {found:?}") };
+            assert!(one.table == "t" && one.source_tables.contains("staff"), "{body}: {one:?}");
+            assert_eq!(one.source_columns.contains("pay"), is_copied, "{body}");
+        }
+    }
+}
