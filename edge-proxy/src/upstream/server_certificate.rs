@@ -70,6 +70,15 @@ fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), 
     })
 }
 
+/// Checks that a server's key may be used in a handshake.
+fn check_key_usage(own: &X509Certificate<'_>) -> Result<(), CertificateError> {
+    let usage = own.key_usage().map_err(|_| CertificateError::BadEncoding)?.map(|it| it.value);
+    usage
+        .is_none_or(|it| it.digital_signature() || it.key_encipherment() || it.key_agreement())
+        .then_some(())
+        .ok_or(CertificateError::InvalidPurpose)
+}
+
 /// Returns true for a CA that may have `below` further CAs under it.
 fn may_issue(issuer: &X509Certificate<'_>, below: u32) -> bool {
     let constraints = issuer.basic_constraints().ok().flatten().map(|it| it.value);
@@ -206,6 +215,9 @@ impl ServerCertVerifier for ServerVerifier {
                 check_chain(&own, sent, roots, now)?;
                 has_name().or_else(|_| check_name(&own, host))?;
             }
+        }
+        if !matches!(self.issuers, TrustedIssuers::Any) {
+            check_key_usage(&parse(own)?)?;
         }
         Ok(ServerCertVerified::assertion())
     }
