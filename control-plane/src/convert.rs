@@ -126,7 +126,7 @@ pub(crate) fn command(
         Wire::RevokeToken(v1::RevokeToken { id }) => {
             Command::Identity(IdentityCommand::RevokeToken { id })
         }
-        Wire::EndTokens(v1::EndTokens { principal }) => {
+        Wire::RevokeAllTokens(v1::RevokeAllTokens { principal }) => {
             Command::Identity(IdentityCommand::EndTokens { id: id("principal", &principal)? })
         }
         Wire::ReviewAccess(wire) => review(wire)?,

@@ -9,17 +9,11 @@ use datafusion::error::Result;
 use datafusion::functions::expr_fn::{concat, contains};
 use datafusion::prelude::{DataFrame, Expr, ident, lit, when};
 use serde::{Deserialize, Serialize};
-use writ_model::config::EdgeConfig;
-use writ_model::ids::{GroupName, PrincipalKind};
-use writ_model::principal::Principal;
+pub use writ_model::principal::lake_reach::{OF_ENVIRONMENT, PrincipalReach, READER_GROUPS};
 
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::ViewAsTable;
 
-/// Members of any of these may read the whole lake.
-pub const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
-/// The prefix of groups whose members may read one environment, such as `auditors-prod`.
-pub const OF_ENVIRONMENT: &str = "auditors-";
 /// The column with the database planner's row estimate. The statement's author was never shown it,
 /// so only auditors may see it (E3).
 const OF_AUDITORS: &str = "rows_expected";
@@ -37,91 +31,50 @@ const APPROVERS: &str = "approved_by";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReadScope(Vec<PrincipalReach>);
 
-/// The records that a restricted principal may read: the union of these sets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PrincipalReach {
-    /// The environments that it audits.
-    environments: BTreeSet<String>,
-    /// The databases that one of its groups owns, as `ENVIRONMENT/NAME` or, from an earlier control
-    /// plane, as `NAME`.
-    databases: BTreeSet<String>,
-    /// The user whose own records it may read, including those of agents that acted for the user.
-    person: Option<String>,
+fn audits(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    is_among("environment", &reach.environments, table)
 }
 
-impl PrincipalReach {
-    /// Returns a principal's reach, or `None` if it may read everything.
-    pub fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
-        let groups = || principal.groups.iter().map(GroupName::as_str);
-        if groups().any(|group| READER_GROUPS.contains(&group)) {
-            return None;
-        }
-        let audits = groups().filter_map(|group| group.strip_prefix(OF_ENVIRONMENT));
-        let owns = principal.groups.iter().filter_map(|group| config.owners.get(group)).flatten();
-        let is_person = principal.id.kind() == PrincipalKind::User;
-        Some(Self {
-            environments: audits.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
-            databases: owns.map(ToString::to_string).collect(),
-            person: is_person.then(|| principal.id.to_string()),
-        })
-    }
+/// Returns a predicate for rows that the principal audits or that are its own.
+///
+/// Tables without an `actor_user` column are for auditors only. `records` holds more than users
+/// were shown, and a refused connection can name any database.
+fn knows(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    let Some(person) = reach.person.as_ref().filter(|_| says_who(table)) else {
+        return audits(reach, table);
+    };
+    // The list is comma-separated, and names contain no commas.
+    let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
+    let for_them = contains(list, lit(format!(",{person},")));
+    audits(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
+}
 
-    /// Returns true if the principal may read nothing.
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
+/// Returns a predicate for the rows that the principal may read.
+fn has(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    knows(reach, table).or(if says_who(table) { owns(reach, table) } else { lit(false) })
+}
 
-    fn covers(&self, other: &Self) -> bool {
-        self.environments.is_superset(&other.environments)
-            && self.databases.is_superset(&other.databases)
-            && (other.person.is_none() || self.person == other.person)
+/// Returns a predicate for the rows of the principal's databases. Another environment may have a
+/// database of the same name, with another owner.
+fn owns(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    let mut by_environment: BTreeMap<Option<&str>, BTreeSet<String>> = BTreeMap::new();
+    for database in &reach.databases {
+        let (environment, name) =
+            database.rsplit_once('/').map_or((None, database.as_str()), |(e, n)| (Some(e), n));
+        by_environment.entry(environment).or_default().insert(name.to_owned());
     }
+    let in_one = |(environment, names): (Option<&str>, BTreeSet<String>)| {
+        let is_there = |name: &str| is_among("environment", &[name.to_owned()].into(), table);
+        is_among("database", &names, table).and(environment.map_or(lit(true), is_there))
+    };
+    by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
+}
 
-    fn audits(&self, table: &DFSchema) -> Expr {
-        is_among("environment", &self.environments, table)
-    }
-
-    /// Returns a predicate for rows that the principal audits or that are its own.
-    ///
-    /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
-    /// were shown, and a refused connection can name any database.
-    fn knows(&self, table: &DFSchema) -> Expr {
-        let Some(person) = self.person.as_ref().filter(|_| says_who(table)) else {
-            return self.audits(table);
-        };
-        // The list is comma-separated, and names contain no commas.
-        let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
-        let for_them = contains(list, lit(format!(",{person},")));
-        self.audits(table).or(ident("actor_user").eq(lit(person))).or(for_them)
-    }
-
-    /// Returns a predicate for the rows that the principal may read.
-    fn has(&self, table: &DFSchema) -> Expr {
-        self.knows(table).or(if says_who(table) { self.owns(table) } else { lit(false) })
-    }
-
-    /// Returns a predicate for the rows of the principal's databases. Another environment may have a
-    /// database of the same name, with another owner.
-    fn owns(&self, table: &DFSchema) -> Expr {
-        let mut by_environment: BTreeMap<Option<&str>, BTreeSet<String>> = BTreeMap::new();
-        for database in &self.databases {
-            let (environment, name) =
-                database.rsplit_once('/').map_or((None, database.as_str()), |(e, n)| (Some(e), n));
-            by_environment.entry(environment).or_default().insert(name.to_owned());
-        }
-        let in_one = |(environment, names): (Option<&str>, BTreeSet<String>)| {
-            let is_there = |name: &str| is_among("environment", &[name.to_owned()].into(), table);
-            is_among("database", &names, table).and(environment.map_or(lit(true), is_there))
-        };
-        by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
-    }
-
-    fn words(&self) -> String {
-        let environments = self.environments.iter().map(|name| format!("environment {name}"));
-        let databases = self.databases.iter().map(|name| format!("database {name}"));
-        let all: Vec<String> = environments.chain(databases).chain(self.person.clone()).collect();
-        format!("of {}", all.join(" or "))
-    }
+fn words(reach: &PrincipalReach) -> String {
+    let environments = reach.environments.iter().map(|name| format!("environment {name}"));
+    let databases = reach.databases.iter().map(|name| format!("database {name}"));
+    let all: Vec<String> = environments.chain(databases).chain(reach.person.clone()).collect();
+    format!("of {}", all.join(" or "))
 }
 
 fn says_who(table: &DFSchema) -> bool {
@@ -164,10 +117,7 @@ impl ReadScope {
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
     pub fn words(&self) -> Option<String> {
-        self.0
-            .iter()
-            .map(PrincipalReach::words)
-            .reduce(|one, other| format!("{one}, and also {other}"))
+        self.0.iter().map(words).reduce(|one, other| format!("{one}, and also {other}"))
     }
 
     /// Restricts a table to the rows and values in this scope.
@@ -182,15 +132,15 @@ impl ReadScope {
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
         let shown = |name: &str| {
             let is_shown = match name {
-                OF_AUDITORS => of_all(PrincipalReach::audits),
-                REASON if is_of_requests => of_all(PrincipalReach::knows),
-                _ if QUOTES.contains(&name) => of_all(PrincipalReach::knows),
+                OF_AUDITORS => of_all(audits),
+                REASON if is_of_requests => of_all(knows),
+                _ if QUOTES.contains(&name) => of_all(knows),
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))
         };
         let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
-        let theirs = table.filter(of_all(PrincipalReach::has))?.select(columns?)?;
+        let theirs = table.filter(of_all(has))?.select(columns?)?;
         Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     if !args.yes && !is_confirmed() {
         return Err(Failure::no("nothing was applied"));
     }
-    note_remaining_steps(&planned, args);
+    request_remaining_steps(settings, &planned, args).await;
     let more = execute((settings, &mut admin), planned, args, &mut value).await?;
     let epoch = &value["epoch"];
     let text = format!(
@@ -92,15 +92,24 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     Ok(CommandOutcome::Done)
 }
 
-/// Names the steps that are left if the command will end before its change is approved.
-fn note_remaining_steps(ApplyPlan { steps, templates }: &ApplyPlan, args: &ApplyArgs) {
+/// Proposes the templates now if the command will end before its change is approved, and names the steps that are left.
+async fn request_remaining_steps(
+    settings: &ClientSettings,
+    ApplyPlan { steps, templates }: &ApplyPlan,
+    args: &ApplyArgs,
+) {
     let ends_early = steps.iter().any(|(_, it)| it.needs_approval)
         && !args.approval.wait
         && !std::io::stderr().is_terminal();
-    if ends_early && !templates.is_empty() {
-        note(
-            "note: to propose the templates, apply the file again after the approval, or pass --wait.",
-        );
+    for Step { label, change: (database, proposal), .. } in templates.iter().filter(|_| ends_early)
+    {
+        note(&match templates::request(settings, (database, None), proposal).await {
+            Ok(id) => format!("The {label} waits for its own approval: writ approvals show {id}"),
+            // An edge cannot analyze it for a database that does not exist yet.
+            Err(failure) => format!(
+                "note: the {label} was not proposed: {failure}. Apply the file again after the approval, or pass --wait."
+            ),
+        });
     }
     if ends_early && args.invite {
         note(
@@ -231,7 +240,7 @@ async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
         channels: admin.list_channels(v1::Empty {}).await?.into_inner().channels,
         ..CurrentState::default()
     };
-    for trust in admin.list_trusts(v1::Empty {}).await?.into_inner().trusts {
+    for trust in admin.list_trusts(v1::Empty {}).await?.into_inner().settings {
         match trust.kind {
             Some(Kind::Provider(provider)) => current.providers.push(provider),
             Some(Kind::Mapping(mapping)) => current.mappings.push(mapping),

@@ -55,7 +55,7 @@ pub(super) fn command(command: Command) -> Change {
 }
 
 fn trust(change: TrustChange) -> Change {
-    Change::Trust(v1::ChangeTrustRequest { change: Some(change) })
+    Change::Federation(v1::ChangeTrustRequest { change: Some(change) })
 }
 
 impl<C> Step<C> {

@@ -10,6 +10,11 @@ pub(crate) enum ChannelsCommand {
     ///
     /// A channel receives the events from now on. Without a filter, it receives all of them.
     Add(Box<AddChannel>),
+    /// Show the signing secret of a webhook that you added
+    Secret {
+        /// Name of the channel
+        name: String,
+    },
     /// Send a test message, and report whether the target accepted it
     Test {
         /// Name of the channel

@@ -302,7 +302,7 @@ async fn revoke(settings: &ClientSettings, id: String, all: bool) -> Result<Comm
     let (what, command) = match all {
         true => (
             format!("all tokens of {id} are revoked, and their sessions ended"),
-            Command::EndTokens(v1::EndTokens { principal: id }),
+            Command::RevokeAllTokens(v1::RevokeAllTokens { principal: id }),
         ),
         false => (
             format!("token {id} is revoked, and its sessions ended"),

@@ -10,7 +10,7 @@ use super::auth::paste;
 use crate::args::{AddChannel, ChannelsCommand};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{ago, now_micros, sentence, whole_rows};
+use crate::output::{ago, note, now_micros, sentence, whole_rows};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ channels` subcommand.
@@ -22,6 +22,10 @@ pub(crate) async fn run(
     match command {
         ChannelsCommand::List => list(settings, &mut admin).await?,
         ChannelsCommand::Add(channel) => add(settings, &mut admin, *channel).await?,
+        ChannelsCommand::Secret { name } => {
+            let secret = signing_secret(&mut admin, &name).await?;
+            sentence(settings.format, &secret, &json!({ "name": name, "secret": secret }));
+        }
         ChannelsCommand::Test { name } => {
             admin.test_channel(v1::ChannelRequest { name: name.clone() }).await?;
             let text = format!("The target of {name} accepted the test message.");
@@ -45,12 +49,10 @@ pub(crate) async fn run(
 
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
     let url = |text: String| if text == "-" { paste("URL") } else { Ok(text) };
-    let mut shown_secret = None;
+    let is_webhook = args.webhook.is_some();
     let target = match (args.webhook, args.slack) {
         (Some(text), _) => {
-            let secret = rand::random::<[u8; 32]>().to_vec();
-            shown_secret = Some(format!("whsec_{}", STANDARD.encode(&secret)));
-            Target::Webhook(v1::WebhookTarget { url: url(text)?, secret })
+            Target::Webhook(v1::WebhookTarget { url: url(text)?, secret: Vec::new() })
         }
         (_, Some(text)) => Target::Slack(v1::SlackTarget { url: url(text)? }),
         (None, None) => Target::Email(v1::EmailTarget {
@@ -70,28 +72,28 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         allow_private: args.allow_private,
         replace: args.replace,
     };
-    let mut secret = shown_secret.as_ref().map(|secret| {
-        format!(
-            "\nGive this signing secret to the receiver. It is not shown again:\n\n    {secret}\n"
-        )
-    });
     if let Err(status) = admin.add_channel(request).await {
-        // The channel starts on approval, which may come after this command has ended. The secret grants nothing in Writ.
-        if let Some((id, text)) = client::awaited_request(&status).zip(secret.take()) {
-            sentence(
-                settings.format,
-                text.trim_start(),
-                &json!({ "name": name, "secret": shown_secret, "request": id }),
-            );
+        if is_webhook && client::awaited_request(&status).is_some() {
+            note(&format!(
+                "After the approval, `writ channels secret {name}` shows you the signing secret."
+            ));
         }
         client::approved(admin, false, status).await?;
     }
-    let text = format!(
-        "Channel {name} is saved.{}\nTo try it: writ channels test {name}",
-        secret.unwrap_or_default()
-    );
-    sentence(settings.format, &text, &json!({ "name": name, "secret": shown_secret }));
+    let secret = if is_webhook { Some(signing_secret(admin, &name).await?) } else { None };
+    let shown = secret
+        .as_ref()
+        .map(|it| format!("\nGive this signing secret to the receiver:\n\n    {it}\n"))
+        .unwrap_or_default();
+    let text = format!("Channel {name} is saved.{shown}\nTo try it: writ channels test {name}");
+    sentence(settings.format, &text, &json!({ "name": name, "secret": secret }));
     Ok(())
+}
+
+/// Returns a webhook's secret in the format of Standard Webhooks.
+async fn signing_secret(admin: &mut AdminClient, name: &str) -> Result<String> {
+    let reply = admin.show_channel_secret(v1::ChannelRequest { name: name.to_owned() }).await?;
+    Ok(format!("whsec_{}", STANDARD.encode(reply.into_inner().secret)))
 }
 
 async fn list(settings: &ClientSettings, admin: &mut AdminClient) -> Result<()> {

@@ -163,7 +163,7 @@ fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> 
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_trusts(v1::Empty {}).await?.into_inner();
-    let list: Vec<Value> = reply.trusts.into_iter().map(row).collect();
+    let list: Vec<Value> = reply.settings.into_iter().map(row).collect();
     let columns = [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details")];
     let none = "no identity providers yet; add one with `writ identity-providers add`";
     whole_rows(settings.format, &columns, &list, none);

@@ -233,6 +233,12 @@ impl FederationService {
         state.credentials.federation.provider(provider)?;
         let id = state.credentials.federation.user(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
+        let policies = std::cell::LazyCell::new(|| {
+            writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()
+        });
+        state.check_withheld(id, |group| {
+            policies.as_ref().is_none_or(|it| it.may_restrict(group))
+        })?;
         Ok(state.actor(id).map_err(Refusal::from)?)
     }
 }

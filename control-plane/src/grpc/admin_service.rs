@@ -234,6 +234,14 @@ impl AdminService for AdminHandler {
         Ok(Response::new(self.channels()))
     }
 
+    async fn show_channel_secret(
+        &self,
+        request: Request<v1::ChannelRequest>,
+    ) -> Result<Response<v1::ChannelSecret>, Status> {
+        let caller = auth::caller(&request)?;
+        self.channel_secret(&caller, &request.get_ref().name).map(Response::new)
+    }
+
     async fn test_channel(
         &self,
         request: Request<v1::ChannelRequest>,

@@ -82,13 +82,13 @@ impl AdminHandler {
     fn parse_change(&self, change: Change) -> Result<(Command, Option<ChannelTarget>), Status> {
         let command = match change {
             Change::Command(command) => convert::declarative(some("command", command.command)?)?,
-            Change::Trust(request) => self.parse_trust_change(request)?.into(),
+            Change::Federation(request) => self.parse_trust_change(request)?.into(),
             Change::RemoveChannel(v1::ChannelRequest { name }) => {
                 NotificationCommand::RemoveChannel { name: id("name", &name)? }.into()
             }
             Change::AddChannel(request) => {
                 return self
-                    .parse_channel(request)
+                    .parse_channel(None, request)
                     .map(|(command, target)| (command, Some(target)));
             }
         };

@@ -2,9 +2,10 @@
 
 use tonic::Status;
 use writ_control_core::Command;
+use writ_control_core::gate::effects::ChangedValue;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, ChannelFilter, NotificationCommand};
-use writ_model::ChannelName;
+use writ_model::{ChannelName, PrincipalId};
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
@@ -16,7 +17,7 @@ use crate::notifications::{ChannelTarget, MailTarget};
 fn target(wire: Target) -> ChannelTarget {
     match wire {
         Target::Webhook(v1::WebhookTarget { url, secret }) => {
-            ChannelTarget::Webhook { url, secret }
+            ChannelTarget::Webhook { url, secret, issued_to: None }
         }
         Target::Slack(v1::SlackTarget { url }) => ChannelTarget::Slack { url },
         Target::Email(v1::EmailTarget { smtp_url, password, plaintext, from, to }) => {
@@ -39,9 +40,11 @@ fn filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status> {
 }
 
 impl AdminHandler {
-    /// Converts a request to a command. Also returns the channel's decrypted target.
+    /// Converts a request to a command. Also returns the channel's decrypted target. If `author` is set, a webhook
+    /// without a signing key gets a new one.
     pub(crate) fn parse_channel(
         &self,
+        author: Option<&PrincipalId>,
         request: v1::AddChannelRequest,
     ) -> Result<(Command, ChannelTarget), Status> {
         let v1::AddChannelRequest {
@@ -51,7 +54,19 @@ impl AdminHandler {
             allow_private,
             replace,
         } = request;
-        let (name, target) = (id("name", &name)?, target(some("target", wire)?));
+        let (name, mut target) = (id("name", &name)?, target(some("target", wire)?));
+        if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
+            (&mut target, author)
+            && secret.is_empty()
+        {
+            // A repeated command must find its request.
+            let proposed =
+                self.leader.state().proposed_secrets().find_map(|it| {
+                    Some(self.notifier.open(&name, it)?.secret_for(author)?.to_vec())
+                });
+            *secret = proposed.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
+            *issued_to = Some(author.clone());
+        }
         let channel = Channel {
             kind: target.kind(),
             destination: target.validate(allow_private).map_err(invalid)?,
@@ -68,12 +83,51 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::AddChannelRequest,
     ) -> Result<v1::SubmitReply, Status> {
-        let (command, target) = self.parse_channel(request)?;
+        let (command, target) = self.parse_channel(Some(caller.id()), request)?;
         // Decide first, so that only an administrator can make this node resolve a name.
         if self.is_acceptable(caller, &command) {
             self.check_remote(&command, Some(&target)).await?;
         }
         Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
+    }
+
+    pub(crate) fn channel_secret(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<v1::ChannelSecret, Status> {
+        let (state, name): (_, ChannelName) = (self.leader.state(), id("name", name)?);
+        let channel = &state.channel(&name).map_err(|refusal| status(&refusal.into()))?.channel;
+        let secret = self
+            .notifier
+            .open(&name, &channel.sealed_target)
+            .and_then(|it| Some(it.secret_for(caller.id())?.to_vec()));
+        secret.map(|secret| v1::ChannelSecret { secret }).ok_or_else(|| {
+            Status::failed_precondition(format!("{name} has no signing secret that Writ issued to you; to get a new one, add the webhook with --replace"))
+        })
+    }
+
+    /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
+    pub(super) fn changed_urls(&self, sealed: &[String]) -> Vec<ChangedValue> {
+        let changed = |Channel { name, sealed_target, .. }: &Channel| {
+            let url = |sealed: &String| self.notifier.open(name, sealed)?.url().ok();
+            sealed.iter().filter_map(url).any(|new| Some(new) != url(sealed_target)).then(|| {
+                ChangedValue {
+                    object: format!("channel {name}"),
+                    setting: "url".to_owned(),
+                    old: "the current URL".to_owned(),
+                    new: "a different URL".to_owned(),
+                }
+            })
+        };
+        self.leader
+            .state()
+            .log
+            .notifications
+            .channels
+            .values()
+            .filter_map(|it| changed(&it.channel))
+            .collect()
     }
 
     pub(crate) async fn delete_channel(

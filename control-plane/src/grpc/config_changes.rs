@@ -141,7 +141,11 @@ impl AdminHandler {
         command: Command,
         mut change: Box<UnapprovedChange>,
     ) -> Result<Option<ApprovalId>, Status> {
-        let proposed = ProposedCommand { command, values: std::mem::take(&mut change.values) };
+        let mut values = std::mem::take(&mut change.values);
+        values.extend(
+            change.change.proposal.iter().flat_map(|it| self.changed_urls(&it.sealed_settings)),
+        );
+        let proposed = ProposedCommand { command, values };
         let sealed = self.keys.get().stored_values.seal(&purpose(change.digest), &proposed);
         change.change.proposal.get_or_insert_default().sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;

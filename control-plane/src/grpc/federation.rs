@@ -218,7 +218,7 @@ pub(crate) fn list_trusts(federation: &Federation) -> v1::ListTrustsReply {
     let workloads = federation.workloads.to_map().into_iter();
     trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
     let trusts = trusts.into_iter().map(wire_trust).collect();
-    v1::ListTrustsReply { trusts }
+    v1::ListTrustsReply { settings: trusts }
 }
 
 fn wire_trust(trust: Trust) -> v1::Trust {

@@ -81,6 +81,11 @@ impl Notifier {
         sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
     }
 
+    /// Decrypts a target of the channel `name`.
+    pub(crate) fn open(&self, name: &ChannelName, sealed: &str) -> Option<ChannelTarget> {
+        self.keys.get().stored_values.open(&purpose(name), sealed)
+    }
+
     /// Returns the time of a channel's waiting message and the latest error, if it is failing.
     pub(crate) fn failure(&self, name: &ChannelName) -> Option<(Timestamp, String)> {
         self.failures.lock().get(name).cloned()
@@ -101,8 +106,7 @@ impl Notifier {
         finished: &mut FinishedRecipients,
         timeout: Duration,
     ) -> Result<(), DeliveryError> {
-        let target =
-            self.keys.get().stored_values.open(&purpose(&channel.name), &channel.sealed_target);
+        let target = self.open(&channel.name, &channel.sealed_target);
         let target: ChannelTarget =
             target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
         let link = self.console_url.as_ref().map(|url| format!("{url}{}", message.path));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use url::Url;
 use writ_control_core::notifications::ChannelKind;
 use writ_control_core::notifications::message::Notification;
-use writ_model::Timestamp;
+use writ_model::{PrincipalId, Timestamp};
 use writ_node::http_client::{self, ProxyUse};
 
 use super::address::{self, AddressError};
@@ -26,8 +26,16 @@ const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 /// The address and the credentials of a channel. All of it is secret, so it has no `Debug`.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ChannelTarget {
-    Webhook { url: String, secret: Vec<u8> },
-    Slack { url: String },
+    Webhook {
+        url: String,
+        secret: Vec<u8>,
+        /// The only principal that can read the secret. `None` if the caller supplied it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        issued_to: Option<PrincipalId>,
+    },
+    Slack {
+        url: String,
+    },
     Email(MailTarget),
 }
 
@@ -40,7 +48,17 @@ impl ChannelTarget {
         }
     }
 
-    fn url(&self) -> Result<Url, String> {
+    /// Returns the signing key, if Writ generated it for `reader`.
+    pub(crate) fn secret_for(&self, reader: &PrincipalId) -> Option<&[u8]> {
+        match self {
+            Self::Webhook { secret, issued_to, .. } => {
+                (issued_to.as_ref() == Some(reader)).then_some(secret)
+            }
+            Self::Slack { .. } | Self::Email(_) => None,
+        }
+    }
+
+    pub(crate) fn url(&self) -> Result<Url, String> {
         let text = match self {
             Self::Webhook { url, .. } | Self::Slack { url } => url,
             Self::Email(mail) => &mail.smtp_url,

@@ -84,7 +84,7 @@ pub static OPERATIONS: &[Operation] = &[
         route("DELETE", "/principals/{id}/passwords/{number}", "remove_password", "Remove a service's password. For `admins`.")
             .fills("remove_password"),
         route("DELETE", "/principals/{principal}/tokens", "revoke_all_tokens", "Revoke all tokens of a principal.")
-            .fills("end_tokens"),
+            .fills("revoke_all_tokens"),
         route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").fills("revoke_token"),
         route("POST", "/cluster/two-administrators/options", "set_rule_options", "Change the open groups or step-up. For `admins`.")
             .fills("set_rule_options"),
@@ -177,17 +177,20 @@ pub static OPERATIONS: &[Operation] = &[
     admin("RedeemConsoleLink", InMessage, NONE),
     admin("Scim", ScimToken, NONE).size(Medium),
     admin("ListTrusts", Token, Some(&READERS)).http(&[
-        route("GET", "/trusts", "list_trusts", "List providers, mappings, SCIM tokens and workload rules.").pages("trusts", &[]),
+        route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
+            .pages("settings", &[]),
     ]),
     admin("ChangeTrust", Token, ADMINS).http(&[
-        route("POST", "/trusts", "add_trust", "Add a provider, a mapping, an account link, a SCIM token or a workload rule.")
-            .fills("add"),
-        route("DELETE", "/trusts/providers/{name}", "remove_provider", "Remove an identity provider.").fills("remove_provider"),
-        route("DELETE", "/trusts/providers/{name}/scim-token", "remove_scim_token", "Revoke a provider's SCIM token.")
-            .fills("remove_scim_token"),
-        route("DELETE", "/trusts/mappings/{provider}/{provider_group}/{group}", "remove_mapping", "Remove a group mapping.")
+        route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").fills("add.provider"),
+        route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").fills("remove_provider"),
+        route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").fills("add.scim_token"),
+        route("DELETE", "/scim-tokens/{provider}", "remove_scim_token", "Revoke a provider's SCIM token.").fills("remove_scim_token"),
+        route("POST", "/group-mappings", "add_mapping", "Map a provider's group to a group in Writ.").fills("add.mapping"),
+        route("DELETE", "/group-mappings/{provider}/{provider_group}/{group}", "remove_mapping", "Remove a group mapping.")
             .fills("remove_mapping"),
-        route("DELETE", "/trusts/workloads/{name}", "remove_workload", "Remove a workload rule.").fills("remove_workload"),
+        route("POST", "/account-links", "link_account", "Link a user to an account at a provider.").fills("add.link"),
+        route("POST", "/workload-rules", "add_workload", "Add or replace a workload rule.").fills("add.workload"),
+        route("DELETE", "/workload-rules/{name}", "remove_workload", "Remove a workload rule.").fills("remove_workload"),
     ]),
 
     // Approvals and notifications.
@@ -203,8 +206,12 @@ pub static OPERATIONS: &[Operation] = &[
     admin("RequestAccess", Token, ANY).http(&[
         route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
     ]),
-    admin("RequestDeployment", Token, ANY),
-    admin("RunDeployment", Token, ANY),
+    admin("RequestDeployment", Token, ANY).http(&[
+        route("POST", "/deployments", "request_deployment", "Request approval for a run of a migration tool."),
+    ]),
+    admin("RunDeployment", Token, ANY).http(&[
+        route("POST", "/deployments/{id}/run", "run_deployment", "Start, keep alive or end a deployment. Repeat it within a minute."),
+    ]),
     admin("ObserveService", Token, ADMINS).http(&[
         route("POST", "/principals/{service}/observe", "observe_service", "Request observe mode for a service."),
     ]),
@@ -216,6 +223,9 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
     admin("RemoveChannel", Token, ADMINS).http(&[
         route("DELETE", "/channels/{name}", "remove_channel", "Remove a notification channel."),
+    ]),
+    admin("ShowChannelSecret", Token, ADMINS).http(&[
+        route("GET", "/channels/{name}/secret", "get_channel_secret", "Get the signing key that Writ generated for your webhook."),
     ]),
     admin("TestChannel", Token, ADMINS).http(&[
         route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),

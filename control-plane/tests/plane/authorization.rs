@@ -24,7 +24,7 @@ const USER: &str = "Submit ListEnvironments IssueToken ListTokens StartDelegatio
 const DBA: &str = "ShowClassification ListRules ListEdges";
 const AUDITOR: &str =
     "ShowPolicies ListEvents ListIdentities ListPasswords ListTrusts ListChannels ClusterStatus";
-const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel IssueJoinToken \
+const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \
     PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
     FindApprovals SuspendTemplate ReportDeployment";
@@ -42,15 +42,23 @@ fn the_table_lists_each_method_and_command_once() {
     listed.sort();
     assert_eq!(listed, methods);
 
-    for (method, message) in
-        [("Submit", "writ.v1.Command"), ("ChangeTrust", "writ.v1.ChangeTrustRequest")]
-    {
+    for (method, message, prefix) in [
+        ("Submit", "writ.v1.Command", ""),
+        ("ChangeTrust", "writ.v1.ChangeTrustRequest", ""),
+        ("ChangeTrust", "writ.v1.Trust", "add."),
+    ] {
         let routes = OPERATIONS.iter().filter(|it| it.method == method).flat_map(|it| it.routes);
-        for command in pool.get_message_by_name(message).expect("a message").fields() {
+        for command in pool
+            .get_message_by_name(message)
+            .expect("a message")
+            .fields()
+            .filter(|it| it.name() != "add")
+        {
             assert_eq!(
                 routes
                     .clone()
-                    .filter(|it| it.field.split('.').next() == Some(command.name()))
+                    .filter(|it| it.field.strip_prefix(prefix).and_then(|it| it.split('.').next())
+                        == Some(command.name()))
                     .count(),
                 1,
                 "{}",

@@ -126,8 +126,8 @@ async fn an_answer_that_comes_again_brings_nothing_back() {
         approve_one().await;
         assert_eq!((ask(name).await, ask(name).await), (Ok(()), Ok(())), "control: it stands");
     }
-    let end = v1::EndTokens { principal: "service:batch".into() };
-    world.run(Command::EndTokens(end)).await;
+    let end = v1::RevokeAllTokens { principal: "service:batch".into() };
+    world.run(Command::RevokeAllTokens(end)).await;
     approve_one().await;
     assert_eq!(ask("first").await, Err(Code::FailedPrecondition), "its token has ended");
     ask("third").await.expect("control: she may have a new one");

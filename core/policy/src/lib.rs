@@ -14,6 +14,7 @@ mod depth;
 mod entities;
 mod evaluator;
 mod explain;
+mod group_effects;
 mod holds;
 mod limits;
 mod masks;

@@ -110,7 +110,10 @@ pub(crate) fn apply(
         decide_part(state, &submission, &|_| Ok(())).map_err(|it| outdated(it.to_string()))?;
     let needed = gate::describe(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
-        return Err(outdated("its objects have changed since it was requested".to_owned()));
+        return Err(outdated(format!(
+            "its objects have changed since it was requested ({})",
+            list_first(change.actions.clone(), 3)
+        )));
     }
     let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
     Ok(if is_granted && change.applies_on_approval() {

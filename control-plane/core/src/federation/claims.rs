@@ -10,6 +10,7 @@ use writ_model::{AuthenticationFacts, PrincipalId, PrincipalKind};
 use super::IdentityProvider;
 use super::trust::{GroupMapping, check_text};
 use crate::refusal::Refusal;
+use crate::scim::mapped_id;
 
 /// The maximum length of a subject, in bytes. OpenID Connect allows 255, and the subjects of CI
 /// platforms can be longer.
@@ -39,20 +40,36 @@ fn find<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| claims.iter().find_map(nested))
 }
 
-/// Returns the texts by which a mapping can refer to one element of a groups claim, or `None` for an unknown form.
-fn group_references(group: &Value) -> Option<Vec<String>> {
-    let text = |value: &Value| {
-        value.as_str().map(str::to_owned).or_else(|| value.as_number().map(ToString::to_string))
-    };
-    let Value::Object(fields) = group else { return Some(vec![text(group)?]) };
-    let field = |name: &str| text(fields.get(name)?);
-    // C6: a group's owner could rename it to the ID of another group.
-    let names = ["name", "display", "displayName"]
-        .into_iter()
-        .filter_map(field)
-        .filter(|it| !crate::scim::is_uuid(it));
-    Some(["value", "id"].into_iter().filter_map(field).chain(names).collect())
-        .filter(|all: &Vec<_>| !all.is_empty())
+/// One element of a groups claim. A plain text is both an ID and a name.
+struct ClaimedGroup {
+    ids: Vec<String>,
+    names: Vec<String>,
+}
+
+impl ClaimedGroup {
+    fn plain(text: String) -> Self {
+        Self { ids: vec![text.clone()], names: vec![text] }
+    }
+
+    /// Returns `None` for an unknown form.
+    fn parse(group: &Value) -> Option<Self> {
+        let text = |value: &Value| {
+            value.as_str().map(str::to_owned).or_else(|| value.as_number().map(ToString::to_string))
+        };
+        let Value::Object(fields) = group else { return text(group).map(Self::plain) };
+        let texts = |keys: &[&str]| -> Vec<_> {
+            keys.iter().filter_map(|key| text(fields.get(*key)?)).collect()
+        };
+        let (ids, names) = (texts(&["value", "id"]), texts(&["name", "display", "displayName"]));
+        let names = if names.is_empty() { ids.clone() } else { names };
+        (!names.is_empty()).then_some(Self { ids, names })
+    }
+
+    /// C6: a mapping refers to an ID or to a name, because a group's owner could rename it to the ID of another group.
+    fn is_mapped_by(&self, value: &str) -> bool {
+        let (texts, wanted) = mapped_id(value).map_or((&self.names, value), |id| (&self.ids, id));
+        texts.iter().any(|it| it == wanted)
+    }
 }
 
 /// Returns true if `path` leads into a value that is not an object.
@@ -210,27 +227,24 @@ impl IdentityProvider {
     }
 
     /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
-    fn groups_in(&self, value: &Value) -> Option<BTreeSet<String>> {
-        let is_mapped = |text: &str| self.mappings.iter().any(|it| it.provider_group == text);
+    fn groups_in(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
+        let is_mapped = |text: &str| {
+            self.mappings
+                .iter()
+                .any(|it| mapped_id(&it.provider_group).unwrap_or(&it.provider_group) == text)
+        };
         match value {
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
                 self.groups_in(list.first()?)
             }
-            Value::Array(list) => Some(
-                list.iter()
-                    .map(group_references)
-                    .collect::<Option<Vec<_>>>()?
-                    .into_iter()
-                    .flatten()
-                    .collect(),
-            ),
+            Value::Array(list) => list.iter().map(ClaimedGroup::parse).collect(),
             // Zitadel sends each role as a key.
             Value::Object(roles)
                 if roles.values().all(|it| {
                     it.as_object().is_some_and(|it| it.values().all(Value::is_string))
                 }) =>
             {
-                Some(roles.keys().cloned().collect())
+                Some(roles.keys().cloned().map(ClaimedGroup::plain).collect())
             }
             // This is either a list in one string, or one group that is named like such a list.
             Value::String(text)
@@ -239,7 +253,7 @@ impl IdentityProvider {
             {
                 None
             }
-            one => Some(group_references(one)?.into_iter().collect()),
+            one => Some(vec![ClaimedGroup::parse(one)?]),
         }
     }
 
@@ -263,7 +277,16 @@ impl IdentityProvider {
         let groups = claims.get(claim).and_then(|it| self.groups_in(it)).ok_or_else(|| {
             Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
         })?;
-        let applies = |mapping: &&GroupMapping| groups.contains(&mapping.provider_group);
+        let applies = |mapping: &&GroupMapping| {
+            groups.iter().any(|it| it.is_mapped_by(&mapping.provider_group))
+        };
+        let mut unmatched =
+            self.mappings.iter().filter(|it| !applies(it)).map(|it| &it.provider_group);
+        if let Some(id) = unmatched.find(|value| groups.iter().any(|it| it.ids.contains(value))) {
+            return Err(Refusal::Login(format!(
+                "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID; an administrator can map \"id:{id}\" instead"
+            )));
+        }
         Ok(self.mappings.iter().filter(applies).cloned().collect())
     }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use writ_model::role::RoleRuleSubject;
 use writ_model::{GroupName, PrincipalId, PrincipalKind, Timestamp};
 
 use super::ExternalAccount;
 use super::trust::GroupMapping;
 use crate::GROUP_ADMINS;
 use crate::event::Event;
+use crate::gate::options::ALWAYS_GUARDED;
 use crate::identity::principals;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -63,6 +65,33 @@ impl ControlState {
                 self.principals.get(id).is_some_and(|it| !it.disabled && !it.groups.contains(group))
             })
             .collect()
+    }
+
+    /// Fails if a withheld membership of `id` may restrict the user, who would otherwise escape that restriction.
+    /// `policy_restricts` answers that question for the policy in force.
+    pub fn check_withheld(
+        &self,
+        id: &PrincipalId,
+        policy_restricts: impl Fn(&GroupName) -> bool,
+    ) -> Result<(), Refusal> {
+        let selects_role = |group: &GroupName| {
+            self.databases
+                .values()
+                .flat_map(|it| &it.roles)
+                .any(|it| matches!(&it.whom, RoleRuleSubject::Group(own) if own == group))
+        };
+        let mut withheld = self.withheld_mappings(id).into_iter().map(|it| it.group);
+        let Some(group) = withheld.find(|it| {
+            !ALWAYS_GUARDED.contains(&it.as_str()) && (selects_role(it) || policy_restricts(it))
+        }) else {
+            return Ok(());
+        };
+        let all: Vec<_> =
+            self.groups_of(id).iter().chain([&group]).map(ToString::to_string).collect();
+        Err(Refusal::Login(format!(
+            "your membership of {group} is not approved yet, and the rules for that group must apply before you log in; an administrator can run `writ identities groups {id} {}`",
+            all.join(" ")
+        )))
     }
 
     /// Returns the mappings that SCIM asserts for `id`, to groups that the user is not in.

@@ -74,8 +74,7 @@ pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
         | Event::GroupAdded { .. }
         | Event::LevelRaised { .. }
         | Event::KeysStaged { .. }
-        | Event::KeysRotated { .. }
-        | Event::EdgeResumed { .. } => false,
+        | Event::KeysRotated { .. } => false,
 
         // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
         Event::PrincipalAdded { principal } => {
@@ -126,6 +125,7 @@ pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
         | Event::LoginsProposed { .. }
         | Event::TrustProposed { .. }
         | Event::TrustAdded { .. }
+        | Event::EdgeResumed { .. }
         | Event::ChannelSet { .. }
         | Event::ChannelRemoved { .. }
         | Event::TwoAdministratorOptionsSet { .. }

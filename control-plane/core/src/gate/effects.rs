@@ -176,6 +176,10 @@ pub(super) fn of(state: &ControlState, at: Timestamp, event: &Event) -> Option<E
             format!("remove the node {name}"),
             state.nodes.get(name).map(|it| it.key),
         ),
+        Event::EdgeResumed { name } => Effect::phrase(
+            format!("let the edge {name} accept sessions again"),
+            state.nodes.get(name).map(|it| it.key),
+        ),
         Event::ApprovalRevoked { id, .. } => Effect::phrase(format!("revoke {id}"), ()),
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
             Effect::phrase("turn off the two-administrator rule".to_owned(), ())

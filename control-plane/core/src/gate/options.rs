@@ -13,7 +13,8 @@ use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
 
 /// The groups that have rights in Writ itself, whatever the policy says.
-const ALWAYS_GUARDED: [&str; 4] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, OBSERVE_GROUP];
+pub(crate) const ALWAYS_GUARDED: [&str; 4] =
+    [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, OBSERVE_GROUP];
 
 /// The options. This is part of the log format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

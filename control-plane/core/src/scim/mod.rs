@@ -98,7 +98,12 @@ pub struct ScimDirectory {
     deleted: PersistentMap<PrincipalId, (String, ScimUser)>,
 }
 
-pub(crate) fn is_uuid(text: &str) -> bool {
+/// Returns the ID that a mapping refers to: a UUID, or the text after `id:`. Any other value is a group's name.
+pub(crate) fn mapped_id(value: &str) -> Option<&str> {
+    value.strip_prefix("id:").or(is_uuid(value).then_some(value))
+}
+
+fn is_uuid(text: &str) -> bool {
     text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
         && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
@@ -108,12 +113,13 @@ impl ScimResource {
         self.attributes.get(attribute)?.as_str()
     }
 
-    /// Returns true if a mapping refers to this group. A UUID refers to the `externalId`, and any
-    /// other value to the name. C6: never both, because a group's owner could rename it to the ID
-    /// of another group.
+    /// Returns true if a mapping refers to this group, by its `externalId` or by its name. C6: never both, because a group's
+    /// owner could rename it to the ID of another group.
     fn is_mapped_by(&self, mapping: &GroupMapping) -> bool {
         let value = mapping.provider_group.as_str();
-        self.text(if is_uuid(value) { "externalId" } else { "displayName" }) == Some(value)
+        let (attribute, wanted) =
+            mapped_id(value).map_or(("displayName", value), |id| ("externalId", id));
+        self.text(attribute) == Some(wanted)
     }
 
     fn name_key(&self) -> String {

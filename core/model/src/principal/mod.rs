@@ -1,5 +1,7 @@
 //! Principals and their delegation chains.
 
+pub mod lake_reach;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,7 @@
 //! Runs random commands as one administrator and as every account that she holds. She must gain nothing (C7).
 
+mod probes;
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -13,7 +15,8 @@ use writ_control_core::identity::IdentityCommand;
 use writ_control_core::{ActorName, Command, Refusal, Submission, batch, seal};
 use writ_model::role::{RoleRule, acts_as};
 
-use super::config_changes::{add, disable, loosenings, options, prepared};
+use self::probes::{Probes, RESTRICTIONS};
+use super::config_changes::{add, disable, loosenings, options, policy, prepared};
 use super::provisioning::{create_group, create_user, with_scim};
 use crate::federation::{self, login, map, mapping, provider, remove, workload};
 use crate::invitations::{id, set_groups};
@@ -38,6 +41,7 @@ fn provider_commands() -> Vec<Command> {
 
 fn company() -> World {
     let mut world = with_scim(prepared());
+    world.ok(person(ADA), policy(RESTRICTIONS));
     world.ok(person(ADA), add("service:ci", &["admins"], None));
     provider_commands().into_iter().take(2).for_each(|it| drop(world.ok(ActorName::System, it)));
     world.approved(person(ADA), FORMER, world.invitation(BOB, 102));
@@ -88,9 +92,8 @@ fn commands(world: &World) -> Vec<Command> {
 
 /// Returns all that gives access outside the open groups.
 ///
-/// Decisions, limits and lake scopes are functions of the policy, the databases, the tags and a principal's groups. Probing
-/// those covers every policy, including one in which leaving a group lifts a limit.
-fn access(world: &World, before: &World) -> BTreeSet<String> {
+/// The probes evaluate one policy. The result also has their inputs, which covers all other policies.
+fn access(world: &World, before: &World, probes: &Probes) -> BTreeSet<String> {
     let state = &world.state;
     let roles = ["group:interns=weak", "group:dba=owner", "*=ordinary"]
         .map(|it| RoleRule::try_from(it.to_owned()).expect("rule"));
@@ -111,6 +114,7 @@ fn access(world: &World, before: &World) -> BTreeSet<String> {
             || !guarded.is_empty()
             || !actor.chain.is_empty()
         {
+            all.extend(probes.results(state, actor.clone()));
             let account = state.credentials.federation.accounts.get(id).map(|it| &it.subject);
             all.insert(format!(
                 "{id} with account {account:?} is in {guarded:?}, as {:?}",
@@ -167,13 +171,13 @@ fn without_gate(world: &mut World, actor: ActorName, command: Command) {
 
 /// Searches for a sequence that gains access. The commands that `skips_gate` selects need no approval.
 fn search(rng_seed: RngSeed, skips_gate: fn(&Command) -> bool) -> Result<(), String> {
-    let start = company();
+    let (start, probes) = (company(), Probes::default());
     let steps = prop::collection::vec(any::<[prop::sample::Index; 6]>(), 1..30);
     let config = Config { cases: 128, rng_seed, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&steps, |steps| {
         let mut world = start.clone();
         for [author, first, second, kind, pause, outside] in steps {
-            let before = access(&world, &start);
+            let before = access(&world, &start, &probes);
             world.later(*pause.get(&PAUSES_MS));
             world.ok(ActorName::System, ApprovalCommand::ExpireDue.into());
             let (author, all) = (person(author.get::<&str>(&ACCOUNTS)), commands(&world));
@@ -184,7 +188,7 @@ fn search(rng_seed: RngSeed, skips_gate: fn(&Command) -> bool) -> Result<(), Str
                 _ => attempt(&mut world, &author, first),
             }
             drop(world.try_run(ActorName::System, outside.get(&provider_commands()).clone()));
-            let gained = &access(&world, &start) - &before;
+            let gained = &access(&world, &start, &probes) - &before;
             prop_assert!(gained.is_empty(), "gained {gained:?}");
         }
         Ok(())
@@ -208,5 +212,11 @@ fn the_search_finds_an_unmapping_that_skips_the_gate() {
         )
     };
     let found = search(RngSeed::Fixed(1), unmaps).expect_err("the intern leaves a guarded group");
-    assert!(found.contains(INTERN), "{found}");
+    for gain in [
+        "with account",
+        "INSERT INTO people (city) VALUES ('Oslo') in shop: Allow",
+        "SELECT * FROM people in shop",
+    ] {
+        assert!(found.contains(&format!("{INTERN} {gain}")), "{gain}: {found}");
+    }
 }

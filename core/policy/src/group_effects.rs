@@ -1,0 +1,152 @@
+//! Finds out whether joining a group can reduce a principal's access.
+
+use cedar_policy::{Effect, Policy};
+use serde_json::{Value, json};
+use writ_model::GroupName;
+
+use crate::compile::Policies;
+use crate::limits::LIMITS;
+
+/// How joining the group can change the value of an expression.
+#[derive(Debug, Clone, Copy, Default)]
+struct MembershipEffect {
+    to_true: bool,
+    to_false: bool,
+}
+
+impl MembershipEffect {
+    const UNKNOWN: Self = Self { to_true: true, to_false: true };
+
+    fn union(self, other: Self) -> Self {
+        Self { to_true: self.to_true || other.to_true, to_false: self.to_false || other.to_false }
+    }
+
+    fn negated(self) -> Self {
+        Self { to_true: self.to_false, to_false: self.to_true }
+    }
+
+    /// Returns the effect on a test for membership of the groups in `operand`.
+    fn of_test(operand: &Value, group: &str) -> Self {
+        if let Some(elements) = operand["Set"].as_array() {
+            return elements
+                .iter()
+                .map(|it| Self::of_test(it, group))
+                .fold(Self::default(), Self::union);
+        }
+        let literal = &operand["Value"];
+        let name = literal.as_str().or(literal["__entity"]["id"].as_str());
+        name.map_or(Self::UNKNOWN, |name| Self { to_true: name == group, to_false: false })
+    }
+
+    /// Returns the effect on an expression in Cedar's JSON format.
+    fn of(expression: &Value, group: &str) -> Self {
+        let principal = json!({ "Var": "principal" });
+        let is_groups = |it: &Value| it["."]["attr"] == "groups" && it["."]["left"] == principal;
+        let of = |it: &Value| Self::of(it, group);
+        // C9: any other operator can turn a change into its opposite.
+        let opaque = |effect: Self| effect.union(effect.negated());
+        let of_operator = |(operator, it): (&String, &Value)| match operator.as_str() {
+            "!" => of(&it["arg"]).negated(),
+            "&&" | "||" => of(&it["left"]).union(of(&it["right"])),
+            "in" => Self::of_test(&it["right"], group).union(opaque(of(&it["left"]))),
+            "is" if !it["in"].is_null() => {
+                Self::of_test(&it["in"], group).union(opaque(of(&it["left"])))
+            }
+            "contains" | "containsAny" | "containsAll" if is_groups(&it["left"]) => {
+                Self::of_test(&it["right"], group)
+            }
+            "." if it["attr"] == "groups" => Self::UNKNOWN,
+            _ => opaque(of(it)),
+        };
+        match expression {
+            Value::Object(fields) => {
+                fields.iter().map(of_operator).fold(Self::default(), Self::union)
+            }
+            Value::Array(items) => items.iter().map(of).fold(Self::default(), Self::union),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Self::default(),
+        }
+    }
+
+    /// Returns the effect on whether a rule matches.
+    fn of_rule(rule: &Policy, group: &str) -> Self {
+        let Ok(rule) = rule.to_json() else { return Self::UNKNOWN };
+        let scope = &rule["principal"];
+        let to_true = [scope, &scope["in"]].iter().any(|it| it["entity"]["id"] == group);
+        let of_condition = |it: &Value| {
+            let effect = Self::of(&it["body"], group);
+            if it["kind"] == "when" { effect } else { effect.negated() }
+        };
+        rule["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(of_condition)
+            .fold(Self { to_true, to_false: false }, Self::union)
+    }
+}
+
+impl Policies {
+    /// Returns false only if joining `group` can add no refusal, mask, hold or limit.
+    #[must_use]
+    pub fn may_restrict(&self, group: &GroupName) -> bool {
+        let restricts = |rule: &Policy| {
+            let MembershipEffect { to_true, to_false } =
+                MembershipEffect::of_rule(rule, group.as_str());
+            match rule.effect() {
+                Effect::Forbid => to_true,
+                Effect::Permit => {
+                    to_false
+                        || (to_true
+                            && LIMITS
+                                .iter()
+                                .chain(&["mask", "audit", "record"])
+                                .any(|it| rule.annotation(it).is_some()))
+                }
+            }
+        };
+        crate::depth::on_stack(self.depth, || {
+            self.set.policies().chain(self.access.policies()).any(restricts)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PolicyFile, with_default_pack};
+
+    fn restricts(rule: &str) -> bool {
+        let text = format!(
+            "@id(\"own\") {};",
+            rule.replace("REST", r#"action == Action::"Read", resource"#)
+        );
+        let files = with_default_pack(&[PolicyFile { name: "own.cedar".into(), text }]);
+        Policies::compile(&files).expect("valid").may_restrict(&"g".parse().expect("name"))
+    }
+
+    #[test]
+    fn a_group_that_only_grants_is_told_from_one_that_may_restrict() {
+        for (expected, rule) in [
+            (false, r#"permit (principal in Group::"g", REST)"#),
+            (false, r#"forbid (principal in Group::"other", REST)"#),
+            (false, r#"forbid (principal, REST) unless { principal in [Group::"g", Group::"h"] }"#),
+            (
+                false,
+                r#"forbid (principal, REST) when { context.writes && !principal.groups.contains("g") }"#,
+            ),
+            (true, r#"forbid (principal in Group::"g", REST)"#),
+            (true, r#"forbid (principal is User in Group::"g", REST)"#),
+            (true, r#"forbid (principal, REST) when { principal is User in Group::"g" }"#),
+            (true, r#"@max_rows("1") permit (principal in Group::"g", REST)"#),
+            (true, r#"permit (principal, REST) unless { principal.groups.containsAny(["g"]) }"#),
+            (true, r#"permit (principal, REST) when { (principal in Group::"g") == false }"#),
+            (true, r#"permit (principal, REST) when { principal.groups == ["h"] }"#),
+            (
+                true,
+                r#"forbid (principal, REST) when { principal.groups.contains(context.database) }"#,
+            ),
+        ] {
+            assert_eq!(restricts(rule), expected, "{rule}");
+        }
+    }
+}
