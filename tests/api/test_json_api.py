@@ -1,5 +1,7 @@
 """The JSON API, as curl, a generated client and schemathesis use it."""
 
+import base64
+import hashlib
 import json
 import os
 import re
@@ -8,8 +10,11 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import jsonschema
+import psycopg
 import pytest
 
+from approvals.helpers import wait_for_edge
+from sso.issuer import LoginIssuer
 from testkit import tools
 from testkit.paths import ROOT
 
@@ -83,7 +88,7 @@ def test_bad_requests_get_clear_errors_and_change_nothing(dev):
         (400, "JSON object", "PUT /principals/user:dana/groups", None, {}),
         (400, "differs from the path", "PUT /principals/user:dana/groups", user, {}),
         (400, "`disabled`", add + "?disabled=true", user, {}),
-        (400, "takes no body", "DELETE /trusts/workloads/x", {"removeProvider": "sso"}, {}),
+        (400, "takes no body", "DELETE /workload-rules/x", {"removeProvider": "sso"}, {}),
         (400, "page_token", "GET /principals?page_token=x", None, {}),
         (413, "131072", add, {**user, "display_name": "x" * 131_072}, {"who": "DEVELOPER"}),
         (415, "Content-Type", add, user, {"Content_Type": "text/plain"}),
@@ -121,6 +126,45 @@ def test_an_idempotency_key_makes_one_change(dev):
     delegate = {"agent": "agent:copilot", "purpose": "a test", "valid_ms": 600_000}
     ids = [call(dev, "POST /delegations", delegate, who="DEVELOPER", Idempotency_Key=key)["delegation"]["id"] for key in ("one", "one", "two")]
     assert ids[0] == ids[1] != ids[2]
+
+
+def test_federation_settings_are_added_listed_and_removed(dev):
+    issuer = {"url": LoginIssuer(dev).url}
+    listed = lambda: sorted(kind for it in call(dev, "GET /federation")["settings"] for kind in it)
+    for principal in "service:ci", "user:lena":
+        call(dev, "POST /principals", {"id": principal})
+    for path, body in {
+        "identity-providers": {"name": "sso", "issuer": issuer, "client_id": "writ"},
+        "group-mappings": {"provider": "sso", "provider_group": "id:a/b", "group": "analysts"},
+        "scim-tokens": {"provider": "sso", "sha256": base64.b64encode(hashlib.sha256(b"token").digest()).decode()},
+        "workload-rules": {"name": "ci", "issuer": issuer, "audience": "jobs", "claims": {"sub": "job"}, "service": "service:ci"},
+        "account-links": {"provider": "sso", "subject": "1001", "user": "user:lena"},
+    }.items():
+        call(dev, f"POST /{path}", body, 403, who="DEVELOPER")
+        assert call(dev, f"POST /{path}", body)["first_event"] > 0
+    assert listed() == ["mapping", "provider", "scim_token", "workload"]
+    for path in "group-mappings/sso/id:a%2Fb/analysts", "scim-tokens/sso", "workload-rules/ci":
+        call(dev, f"DELETE /{path}")
+    assert listed() == ["provider"]
+    call(dev, "DELETE /identity-providers/sso")
+    assert listed() == []
+    call(dev, "GET /trusts", status=404)
+
+
+def test_the_guides_deployment_gives_a_token_after_approval_to_the_holder_of_its_key(dev):
+    key, other_key = ({"run_key": base64.b64encode(os.urandom(16)).decode()} for _ in range(2))
+    body = json.loads(re.search(r'```json\n\s*(\{"environment".*?)```', (ROOT / "docs/guides/api.md").read_text(encoding="utf-8"), re.S)[1])
+    request = call(dev, "POST /deployments", body | key, who="DEVELOPER")["id"]
+    run = lambda body, status=200: call(dev, f"POST /deployments/{request}/run", body, status, who="DEVELOPER")
+    assert run(key)["token"] == ""
+    call(dev, f"POST /approvals/{request}/votes", {"approve": True})
+    run(other_key, 404)
+    started = run(key)
+    check_schema("RunDeploymentReply", started)
+    wait_for_edge(dev)
+    with psycopg.connect(dev.url("DEVELOPER"), password=started["token"]) as connection:
+        connection.execute("DO $$ BEGIN CREATE TABLE deployed (a int); END $$")
+    assert run(key | {"outcome": "the command succeeded"})["token"] == ""
 
 
 def test_a_stream_follows_changes_until_its_token_is_revoked(dev):

@@ -163,6 +163,9 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
             "ALTER TABLE roster ADD d int; CREATE TABLE looped (plain int, o int)",
             "DO $$ DECLARE x record; BEGIN IF true THEN UPDATE roster SET d = salary * 11; END IF;"
             "FOR x IN SELECT * FROM roster LOOP INSERT INTO looped VALUES (x.id, x.salary * 13); END LOOP; END $$",
+            "CREATE TABLE passed (plain int, v int, e int)",
+            "DO $$ DECLARE k int; pay int; yearly int; BEGIN SELECT id, salary INTO k, pay FROM roster LIMIT 1; yearly := pay * 17;"
+            "INSERT INTO passed (plain, v) VALUES (k, yearly); EXECUTE 'UPDATE passed SET e = $1' USING yearly + 1; END $$",
             "CREATE TEMP TABLE step AS SELECT -salary AS s FROM roster", "CREATE TABLE chained AS SELECT s - 1 AS c FROM step",
         ):
             connection.execute(statement)
@@ -175,10 +178,10 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
     until("the report", lambda: not stored.exists(), 120)
     shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
     assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c", "roster.d", "looped.o",
-                                                                                   "roster.r", "built.b", "star.v", "twin.v"}, shown
+                                                                                   "roster.r", "built.b", "star.v", "twin.v", "passed.v", "passed.e"}, shown
     assert "table equal: added" in shown and "Role check" in shown, shown
     wait_for_edge(dev)
-    assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1") == "0|7\n0"
+    assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1", "SELECT v, e FROM passed") == "0|7\n0\n0|0"
 
 
 def test_a_held_drop_gives_way_to_a_session_that_it_blocks(dev):

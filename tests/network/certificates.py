@@ -49,6 +49,8 @@ def make_certificates(directory):
     make("expired", "root", days=-1)
     make("elsewhere", "root", ELSEWHERE)
     make("client", "root", LOCALHOST, "extendedKeyUsage=clientAuth")
+    make("signing", "root", LOCALHOST, "keyUsage=digitalSignature")
+    make("wrong-usage", "root", LOCALHOST, "keyUsage=cRLSign", key="rsa:2048")
     make_issuer("forged", None, CA, subject="root", key="rsa:2048")
     make_issuer("leaf", "root", LEAF)
     make_issuer("old-leaf", "root")

@@ -26,6 +26,7 @@ ACCEPTED = {
     "version 1 from an intermediate under TLS 1.2": ("intermediate-v1", "verify-full", "root", "1.2"),
     "alternative name": ("intermediate-v3", "verify-full", "root", "1.2"),
     "common name only": ("common-name", "verify-full", "root", "1.3"),
+    "right key usage": ("signing", "verify-full", "root", "1.3"),
     "Cloud SQL": ("cloud-sql", "verify-ca", "root", "1.3"),
 }
 ISSUER, NAME = "Unknown ?Issuer", "not valid for name"
@@ -40,6 +41,7 @@ REFUSED = {
     "signed by a leaf": ("leaf-v1", "verify-full", "root", ISSUER),
     "signed by a version 1 leaf": ("old-leaf-v1", "verify-full", "root", ISSUER),
     "only for clients": ("client", "verify-full", "root", "purpose"),
+    "wrong key usage": ("wrong-usage", "verify-full", "root", "purpose"),
     "name constraint violated": ("constrained-v3", "verify-full", "root", "extension|constraint"),
     "expired root": ("expired-root-v3", "verify-full", "expired-root", "expired"),
     "signed by a leaf in the CA file": ("pinned-v3", "verify-full", "pinned", ISSUER),

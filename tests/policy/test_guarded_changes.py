@@ -244,6 +244,35 @@ def test_one_administrator_cannot_silence_a_channel(dev):
     assert writ_json(dev, "channels", "list", token="ADMIN") == []
 
 
+def test_only_its_author_reads_a_webhooks_secret_and_a_new_url_is_pointed_out(dev):
+    tools.importable("notifications", "standardwebhooks", "slack-sdk", "aiosmtpd")
+    from standardwebhooks import Webhook
+
+    receiver, read = Receiver(), ("channels", "secret", "pager")
+    add = lambda path: ("channels", "add", "pager", "--webhook", receiver.url + path, "--allow-private", "--event", "audit.gap", "--replace")
+    shown = lambda request: dev.writ("approvals", "show", request, token="DBA2").stdout
+    waiting = dev.writ(*add("/first"), token="ADMIN", check=False)
+    request = dev.requested(*add("/first"))
+    assert request in waiting.stderr and "writ channels secret pager" in waiting.stderr
+    assert "whsec_" not in waiting.stdout + waiting.stderr + shown(request) + refusal(dev, *read, token="ADMIN")
+    approve(dev, request, "DBA2")
+    secret = writ_json(dev, *read, token="ADMIN")["secret"]
+    assert "no signing secret that Writ issued to you" in refusal(dev, *read, token="DBA2")
+    dev.writ("channels", "test", "pager", token="ADMIN")
+    Webhook(secret).verify(receiver.requests[-1]["body"], receiver.requests[-1]["headers"])
+
+    same_url, new_url = dev.requested(*add("/first")), dev.requested(*add("/second"))
+    assert "a different URL" not in shown(same_url)
+    assert "a different URL" in shown(new_url) and "/second" not in shown(new_url)
+    assert writ_json(dev, *read, token="ADMIN")["secret"] == secret
+    approve(dev, new_url, "DBA2")
+    secrets = {secret, writ_json(dev, *read, token="ADMIN")["secret"]}
+    dev.approved(*add("/third"))
+    secrets.add(writ_json(dev, *read, token="ADMIN")["secret"])
+    dev.approved("channels", "remove", "pager")
+    assert len(secrets) == 3, "each replacement has a new secret, even while an outdated request is open"
+
+
 def test_a_tag_that_would_end_a_columns_screening_waits(dev):
     reader, card, classify = logged_in(dev), "4111 1111 1111 1111", ("databases", "classify", "shop")
     dev.approved("identities", "groups", reader.id, "developers", "pii-readers")
@@ -279,12 +308,23 @@ def test_administrators_see_the_old_and_new_values_and_auditors_do_not(dev, chro
         assert "change the database prod/crm" in text and not re.findall(r"db-\d\.invalid|crm_owner", text)
 
 
+def test_draining_an_edge_is_immediate_and_resuming_it_waits(dev):
+    accepts = lambda: dev.psql("DEVELOPER", "SELECT 1", check=False).returncode == 0
+    dev.writ("edges", "drain", "edge-1", token="ADMIN")
+    until("the drain", lambda: not accepts())
+    request = dev.requested("edges", "resume", "edge-1")
+    assert "let the edge edge-1 accept sessions again" in show(dev, request, "DBA2")["summary"]
+    assert events(dev, "edge_resumed") == [] and not accepts()
+    approve(dev, request, "DBA2")
+    until("new sessions", accepts)
+
+
 def test_a_request_cannot_be_approved_after_its_object_has_changed(dev):
     dev.approved(*set_database("erp", "old.invalid"))
     first, second = (dev.requested(*set_database("erp", host)) for host in ("first.invalid", "second.invalid"))
     dev.writ("identities", "add", "user:unrelated", token="ADMIN")
     approve(dev, first, "DBA2")
-    assert "its objects have changed" in refusal(dev, "approvals", "approve", second, token="DBA2")
+    assert re.search("its objects have changed.*prod/erp", refusal(dev, "approvals", "approve", second, token="DBA2"))
     assert "first.invalid" in str(writ_json(dev, "databases", "list", token="ADMIN")) and show(dev, second, "DBA2")["votes"] == []
     dev.writ("approvals", "deny", second, "--reason", "outdated", token="DBA2")
     dev.writ("databases", "remove", "erp", token="ADMIN")

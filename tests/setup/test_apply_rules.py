@@ -48,14 +48,18 @@ channels: {{chat: {{slack: {{url_env: WRIT_SECRET_CHAT}}, allow_private: true}}}
     assert "no-batch" not in dev.writ("policy", "show", token="ADMIN").stdout
 
     dev.add_second_administrator()
-    request = re.search(r"must approve request (apr-\w+)", apply(manifest))[1]
+    waiting = apply(manifest)
+    request = re.search(r"must approve request (apr-\w+)", waiting)[1]
+    template = re.search(r"retitle.* waits for its own approval: writ approvals show (apr-\w+)", waiting)[1]
+    (rules / "later.yaml").write_text(TEMPLATE.replace("retitle", "later").replace("products", "missing"))
+    repeated = apply(manifest)
+    assert request in repeated and "its own approval:" not in repeated and re.search("later.* was not proposed", repeated), repeated
+    (rules / "later.yaml").unlink()
     assert all(it in dev.writ("approvals", "show", request, token="DBA2").stdout for it in ("no-batch", "unmask public.customers.email"))
     approve(dev, request, "DBA2")
     assert "no-batch" in dev.writ("policy", "show", token="ADMIN").stdout
-    applied = apply(manifest)  # A template has its own request.
-    assert "Applied" in applied, applied
     assert apply(manifest).startswith("No changes")
-    approve(dev, re.search(r"approvals show (apr-\w+)", applied)[1])
+    approve(dev, template)
     assert re.match(r"\? channel chat\n.*0 to add, 0 to change", apply(manifest, "--dry-run", secret=""), re.S)
     wait_for_edge(dev)
     assert dev.psql("DEVELOPER", TITLE) != dev.direct(TITLE)

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import re
 import subprocess
 import urllib.parse
 
@@ -27,7 +28,7 @@ def provider(dev):
         issuer = LoginIssuer(dev)
         administer = lambda *args: dev.writ("identity-providers", *args, token="ADMIN").stdout
         administer("add", issuer.name, "--issuer", issuer.url, "--client-id", "writ", "--groups-claim", claim)
-        for theirs, ours in ("Engineering", "developers"), (GROUP_ID, "analysts"), ("42", "analysts"), ("CN=Data,DC=example", "analysts"):
+        for theirs, ours in ("Engineering", "developers"), (GROUP_ID, "analysts"), ("42", "analysts"), ("id:77", "analysts"), ("CN=Data,DC=example", "analysts"):
             administer("map", issuer.name, theirs, ours)
         issuer.scim_token = json.loads(administer("scim-token", issuer.name, "--json"))["token"]
         return issuer
@@ -54,6 +55,13 @@ class Account(Machine):
         assert not check or done.returncode == 0, done.stderr
         return done
 
+    def provision(self):
+        self.scim_id = scim(self.dev, "POST", "/Users", {"userName": self.email, "externalId": self.name}, token=self.issuer.scim_token)["id"]
+        return self
+
+    def push_group(self, name, **attributes):
+        scim(self.dev, "POST", "/Groups", {"displayName": name, "members": [{"value": self.scim_id}], **attributes}, token=self.issuer.scim_token)
+
     def groups(self):
         return principal(self.dev, f"user:{self.email}")["groups"]
 
@@ -67,12 +75,30 @@ class Account(Machine):
     pytest.param({"displayName": "Engineering"}, ["developers"], id="one object"),
     pytest.param({"Engineering": {"1001": "example.com"}}, ["developers"], id="the keys of Zitadel"),
     pytest.param([{"id": "7", "name": GROUP_ID}], [], id="a name that imitates a mapped UUID"),
+    pytest.param([{"id": 77, "name": "Sales"}], ["analysts"], id="an ID that is not a UUID"),
+    pytest.param(["77"], ["analysts"], id="a plain ID"),
+    pytest.param([{"id": "7", "name": "77"}, {"id": "8", "name": "id:77"}], [], id="names that imitate a mapped ID"),
+    pytest.param(["id:77"], [], id="a plain name that imitates a mapping"),
     pytest.param([], [], id="no groups"),
 ])
 def test_a_known_form_grants_the_mapped_groups(dev, provider, value, groups):
     user = Account(dev, provider())
     user.log_in({"groups": value})
     assert user.groups() == groups
+
+
+def test_a_login_is_refused_if_a_mapping_uses_an_id_as_a_name(dev, provider):
+    done = Account(dev, provider()).log_in({"groups": [{"id": 42, "name": "Sales"}]}, check=False)
+    assert done.returncode != 0 and 'can map "id:42"' in done.stderr
+
+
+def test_a_mapping_matches_either_the_id_or_the_name_of_a_scim_group(dev, provider):
+    user = Account(dev, provider()).provision()
+    user.push_group("77", externalId="Engineering")
+    user.push_group("id:77")
+    assert user.groups() == []
+    user.push_group("Sales", externalId="77")
+    assert user.groups() == ["analysts"]
 
 
 def test_a_claim_is_found_by_its_exact_name_or_else_by_its_path(dev, provider):
@@ -104,9 +130,8 @@ def test_an_unknown_form_refuses_the_login(dev, provider, value):
     pytest.param(NESTED, {"resource_access": [{"writ.example": {"roles": ["Engineering"]}}]}, id="a parent of the claim"),
 ])
 def test_a_scim_user_may_lack_the_claim_but_is_refused_for_an_unknown_form(dev, provider, claim, unknown):
-    user, token = Account(dev, provider(claim)), provider(claim).scim_token
-    member = scim(dev, "POST", "/Users", {"userName": user.email, "externalId": user.name}, token=token)["id"]
-    scim(dev, "POST", "/Groups", {"displayName": "42", "members": [{"value": member}]}, token=token)
+    user = Account(dev, provider(claim)).provision()
+    user.push_group("42")
     user.log_in({})
     assert user.groups() == ["analysts"]
     done = user.log_in(unknown, check=False)
@@ -149,3 +174,37 @@ def test_an_administrator_chooses_the_scopes_and_parameters_of_a_login(dev):
     assert 'subject from "oid"' in dev.writ("identity-providers", "list", token="ADMIN").stdout
     assert "Writ controls" in add("--auth-param", "redirect_uri=https://evil.example").stderr
     assert "cannot be omitted" in add("--omit-scope", "openid").stderr
+
+
+def test_a_withheld_group_refuses_logins_and_renewals_only_if_it_may_restrict(dev, provider):
+    """The last test of this module, because it turns the two-administrator rule on."""
+    for group in "interns", "readers", "support", "pii-readers":
+        dev.writ("identity-providers", "map", provider().name, group, group, token="ADMIN")
+    dev.apply_policy("""@id("restricts") forbid (principal in Group::"interns", action == Action::"Export", resource);
+                        @id("grants") permit (principal in Group::"support", action == Action::"Read", resource);""")
+    dev.writ("databases", "add", "crm", "--environment", "prod", "--owner", "dba", "--host", "db.invalid", "--username", "app",
+             "--role", "group:readers=reader", token="ADMIN", check=False)  # It is added, but unreachable.
+    dev.add_second_administrator()
+    user, claims = Account(dev, provider()).provision(), {"groups": ["Engineering"]}
+    user.push_group("support")
+    user.push_group("pii-readers")
+    user.log_in(claims)
+    assert user.groups() == ["developers"]
+
+    def renew():
+        user.set_claims(claims)
+        user.expire_token()
+        return user.writ("whoami", check=False)
+
+    assert renew().returncode == 0
+    user.push_group("interns")
+    for done in renew(), user.log_in(claims, check=False):
+        assert done.returncode != 0 and "membership of interns is not approved" in done.stderr, done.stderr
+    dev.approved(*re.search(r"`writ (identities groups .*?)`", done.stderr)[1].split())
+    user.log_in(claims)
+    assert user.groups() == ["developers", "interns"]
+
+    user.push_group("readers")
+    assert "membership of readers is not approved" in user.log_in(claims, check=False).stderr
+    user.log_in({"groups": ["Engineering", "readers"]})
+    assert user.groups() == ["developers", "interns", "readers"]
