@@ -222,8 +222,7 @@ impl AppComponents {
 
     fn serve_http(&self, listener: HttpListener, routes: axum::Router) {
         let stopped = self.stop.clone().cancelled_owned();
-        self.tasks
-            .spawn(axum::serve(listener, routes).with_graceful_shutdown(stopped).into_future());
+        self.tasks.spawn(listener.serve(routes, stopped));
     }
 
     fn console_backend(&self, admin_service: Routes, ca_file: &Path) -> ConsoleBackend {
@@ -268,7 +267,8 @@ impl AppComponents {
             edges: edges.into(),
             replication: self.replication(process).into(),
         });
-        let services = Routes::new(CallGuard { handlers, relay, strangers }).prepare();
+        let services =
+            Routes::new(CallGuard { handlers, logins: Arc::default(), relay, strangers }).prepare();
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
             let api =

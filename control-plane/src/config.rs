@@ -40,6 +40,8 @@ pub struct ControlPlaneConfig {
     pub console: Option<ConsoleConfig>,
     /// `host:port` of the lake's SQL service. Join tokens pass it on to new nodes.
     pub lake_sql: Option<String>,
+    /// The `host:port` at which users reach that endpoint, if it differs.
+    pub lake_public_address: Option<String>,
     /// The address for `/metrics`, `/livez` and `/readyz`.
     pub metrics_listen: Option<SocketAddr>,
     /// Allows edges and lakes to use this node's host names, because they run on the same machine.
@@ -94,7 +96,12 @@ impl ControlPlaneConfig {
 
     pub(crate) fn local_settings(&self) -> LocalSettings {
         let (lake_ingest, lake_sql) = (self.lake_ingest.clone(), self.lake_sql.clone());
-        LocalSettings { data_dir: self.data_dir.clone(), lake_ingest, lake_sql }
+        LocalSettings {
+            data_dir: self.data_dir.clone(),
+            lake_ingest,
+            lake_sql,
+            lake_public_address: self.lake_public_address.clone(),
+        }
     }
 
     pub(crate) fn console_url(&self) -> Option<String> {
@@ -116,6 +123,7 @@ impl ControlPlaneConfig {
             http: None,
             console: None,
             lake_sql: None,
+            lake_public_address: None,
             metrics_listen: None,
             shares_host: false,
             enrollment: Vec::new(),

@@ -100,6 +100,11 @@ impl RequestId {
         self.0.has_written.load(Ordering::Relaxed)
     }
 
+    /// Gives the next command the key of the last one, which was refused.
+    pub(crate) fn reuse_key(&self) {
+        self.0.asked.fetch_sub(1, Ordering::Relaxed);
+    }
+
     /// Returns the deduplication key of the request's next command. C6: it includes the actor, so
     /// that nobody can obtain the result of another actor's request.
     pub(crate) fn next(&self, actor: &ActorName) -> String {

@@ -12,6 +12,7 @@ pub(crate) struct LocalSettings {
     pub(crate) data_dir: PathBuf,
     pub(crate) lake_ingest: Option<String>,
     pub(crate) lake_sql: Option<String>,
+    pub(crate) lake_public_address: Option<String>,
 }
 
 impl LocalSettings {

@@ -50,7 +50,7 @@ use crate::takeover::{ListenerRole, control_socket, successor};
 use crate::telemetry::health::{EdgeHealth, behind_pooler, errors, unreached};
 use crate::telemetry::metrics::{EdgeMetrics, HealthSource};
 use crate::telemetry::{self, SpanExporter, Telemetry, metrics};
-use crate::upstream::{ConnectionCounters, CredentialSources, VaultClient, VaultConfig};
+use crate::upstream::{CredentialSources, CredentialsConfig};
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
@@ -98,8 +98,8 @@ pub struct EdgeProcessConfig {
     pub traces: Option<telemetry::TracingSettings>,
     /// Sources of the passwords that the edge uses to log in to databases.
     pub credentials: CredentialsConfig,
-    /// Interval at which each database server is polled for its own session count.
-    pub census_every: Duration,
+    /// When the edge reads its databases.
+    pub watching: crate::database::WatchSettings,
     /// File with the secret for hash masks. If `None`, the edge generates one in its data
     /// directory.
     pub mask_key_file: Option<PathBuf>,
@@ -116,15 +116,6 @@ pub struct RestartConfig {
     pub flush: Duration,
     /// Takes over from the process that is serving from this data directory, if there is one.
     pub take_over: bool,
-}
-
-/// Sources of database passwords.
-#[derive(Debug, Clone)]
-pub struct CredentialsConfig {
-    /// Base directory of password files.
-    pub dir: PathBuf,
-    /// The Vault server, for databases whose credential is a `vault` reference.
-    pub vault: Option<VaultConfig>,
 }
 
 /// The edge's injected dependencies: the clock and the sources of randomness.
@@ -251,9 +242,8 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let sessions = Arc::new(SessionRegistry::default());
     let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
     let (identity_sent, identity_seen) = watch::channel(Arc::new(identity.clone()));
-    let CredentialsConfig { dir, vault } = config.credentials.clone();
-    let vault = vault.map(VaultClient::new).transpose().map_err(StartError::Vault)?;
-    let credentials = CredentialSources { dir, vault, opened: ConnectionCounters::default() };
+    let credentials =
+        CredentialSources::new(config.credentials.clone()).map_err(StartError::Vault)?;
     let databases = Arc::new(DatabaseRegistry::new(
         classifier::port(),
         Arc::new(classifier::SensitiveValueDetector::default()),
@@ -264,11 +254,14 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         Arc::clone(&clock),
     ));
     databases.keep_in(&config.data_dir);
-    databases.count_for(CensusPorts {
-        records: journal.of_servers(&clock),
-        process_since: clock(),
-        every: config.census_every,
-    });
+    databases.count_for(
+        CensusPorts {
+            records: journal.of_servers(&clock),
+            process_since: clock(),
+            every: config.watching.census_every,
+        },
+        config.watching.clone(),
+    );
     let (status, mut status_seen) = watch::channel(ShipStatus::default());
     let followed = follow(
         node,

@@ -19,4 +19,3 @@ pub mod telemetry;
 mod thread_number;
 pub mod upstream;
 pub use accept::ClientTransport;
-pub use accept::proxy_protocol::ProxyNetworks;

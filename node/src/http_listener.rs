@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::serve::ListenerExt;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
+use crate::client_address::{self, ProxyNetworks};
 use crate::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
 /// The delay after `accept` fails, as it does when file descriptors run out.
@@ -30,6 +32,8 @@ pub struct HttpConfig {
     /// The files with the certificate chain and the private key, in PEM format. `None` serves plain
     /// HTTP, for loopback or behind a proxy that terminates TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
+    /// The reverse proxies whose `X-Forwarded-For` header is accepted.
+    pub proxies: ProxyNetworks,
 }
 
 type PlainConnection = EvictableConnection<TcpStream>;
@@ -38,6 +42,7 @@ type HttpConnection = Either<PlainConnection, TlsStream<PlainConnection>>;
 /// A listener that limits its connections and runs their TLS handshakes concurrently.
 pub struct HttpListener {
     socket: TcpListener,
+    proxies: ProxyNetworks,
     tls: Option<RenewedCertificate>,
     connections: Arc<UnauthenticatedConnections>,
     handshakes: JoinSet<io::Result<(HttpConnection, SocketAddr)>>,
@@ -67,7 +72,31 @@ impl HttpListener {
         let tls = config.tls.as_ref().map(RenewedCertificate::load).transpose()?;
         let connections =
             UnauthenticatedConnections::new(connections_max, idle_max, TimeoutStart::LastAnswer);
-        Ok(Self { socket, tls, connections, handshakes: JoinSet::new() })
+        Ok(Self {
+            socket,
+            proxies: config.proxies.clone(),
+            tls,
+            connections,
+            handshakes: JoinSet::new(),
+        })
+    }
+
+    /// Serves `routes` until `stop` completes. Handlers get the client's address as `ConnectInfo<SocketAddr>`.
+    pub async fn serve(
+        self,
+        routes: axum::Router,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let routes = routes.layer(axum::middleware::from_fn_with_state(
+            self.proxies.clone(),
+            client_address::resolve,
+        ));
+        // `tap_io` makes the peer's address available.
+        let serving = axum::serve(
+            self.tap_io(|_| {}),
+            routes.into_make_service_with_connect_info::<SocketAddr>(),
+        );
+        let _never_fails = serving.with_graceful_shutdown(stop).await;
     }
 
     /// Returns the URL scheme with which clients reach the listener. A proxy in front of a listener

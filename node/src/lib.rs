@@ -6,6 +6,7 @@
 
 pub mod atomic_file;
 mod backoff;
+pub mod client_address;
 pub mod config_follower;
 pub mod config_store;
 pub mod directory;

@@ -146,6 +146,10 @@ fn credential(wire: Option<v1::CredentialRef>) -> Result<CredentialRef, ConvertE
             .parse()
             .map(CredentialRef::Vault)
             .map_err(|reason| ConvertError::Word { field: "database.credential.vault", reason }),
+        Some(From::Cloud(name)) => name
+            .try_into()
+            .map(CredentialRef::Cloud)
+            .map_err(|reason| ConvertError::Word { field: "database.credential.cloud", reason }),
         Some(From::None(_)) => Ok(CredentialRef::None),
         None => Err(ConvertError::Missing("database.credential")),
     }
@@ -158,6 +162,7 @@ impl From<&CredentialRef> for v1::CredentialRef {
             CredentialRef::File(name) => Credential::File(name.clone()),
             CredentialRef::Variable(name) => Credential::Variable(name.clone()),
             CredentialRef::Vault(reference) => Credential::Vault(reference.to_string()),
+            CredentialRef::Cloud(source) => Credential::Cloud(source.to_string()),
             CredentialRef::None => Credential::None(true),
         };
         Self { from: Some(from) }

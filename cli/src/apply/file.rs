@@ -81,7 +81,7 @@ pub(super) struct DatabaseSpec {
     username: String,
     password_file: Option<String>,
     password_variable: Option<String>,
-    password_vault: Option<String>,
+    password_from: Option<String>,
     restricted: Option<LoginSpec>,
     writer: Option<LoginSpec>,
     client_certificate: Option<ClientCertificateSpec>,
@@ -106,7 +106,7 @@ struct LoginSpec {
     username: String,
     password_file: Option<String>,
     password_variable: Option<String>,
-    password_vault: Option<String>,
+    password_from: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -263,7 +263,7 @@ fn check_one_source(sources: [&Option<String>; 3]) -> Result<()> {
     match sources.into_iter().flatten().count() {
         0 | 1 => Ok(()),
         _ => Err(Failure::usage(
-            "set only one of password_file, password_variable and password_vault",
+            "set only one of password_file, password_variable and password_from",
         )),
     }
 }
@@ -277,26 +277,23 @@ impl DatabaseSpec {
             check_one_source([
                 &login.password_file,
                 &login.password_variable,
-                &login.password_vault,
+                &login.password_from,
             ])?;
         }
         Ok(LimitedLogins {
             restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
             restricted_password_file: restricted.password_file.clone(),
             restricted_password_variable: restricted.password_variable.clone(),
-            restricted_password_vault: parsed(
-                "password_vault",
-                restricted.password_vault.as_ref(),
-            )?,
+            restricted_password_from: parsed("password_from", restricted.password_from.as_ref())?,
             writer_username: self.writer.as_ref().map(|it| it.username.clone()),
             writer_password_file: writer.password_file.clone(),
             writer_password_variable: writer.password_variable.clone(),
-            writer_password_vault: parsed("password_vault", writer.password_vault.as_ref())?,
+            writer_password_from: parsed("password_from", writer.password_from.as_ref())?,
         })
     }
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
-        check_one_source([&self.password_file, &self.password_variable, &self.password_vault])?;
+        check_one_source([&self.password_file, &self.password_variable, &self.password_from])?;
         let roles = self.roles.iter().filter_map(|rule| parsed("role", Some(rule)).transpose());
         let options = AddDatabase {
             name: name.to_owned(),
@@ -313,7 +310,7 @@ impl DatabaseSpec {
             username: self.username.clone(),
             password_file: self.password_file.clone(),
             password_variable: self.password_variable.clone(),
-            password_vault: parsed("password_vault", self.password_vault.as_ref())?,
+            password_from: parsed("password_from", self.password_from.as_ref())?,
             login: self.limited_logins()?,
             files: TlsFiles {
                 tls_ca_file: self.tls_ca_file.clone(),

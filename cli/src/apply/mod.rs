@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 use writ_proto::v1::command::Command;
-use writ_proto::v1::trust::Kind;
+use writ_proto::v1::federation_setting::Kind;
 
 use self::file::Manifest;
 use self::plan::{Action, CurrentState, Step};

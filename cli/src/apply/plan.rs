@@ -8,9 +8,9 @@ use writ_model::config::Database;
 use writ_model::database_reference::qualified;
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
-use writ_proto::v1::change_trust_request::Change as TrustChange;
 use writ_proto::v1::command::Command;
-use writ_proto::v1::trust::Kind;
+use writ_proto::v1::federation_change::Change as TrustChange;
+use writ_proto::v1::federation_setting::Kind;
 
 use super::file::{ChannelSpec, EnvironmentSpec, Manifest, ProviderSpec, SecretReader};
 use crate::args::{StaleBehavior, duration_ms};
@@ -55,7 +55,7 @@ pub(super) fn command(command: Command) -> Change {
 }
 
 fn trust(change: TrustChange) -> Change {
-    Change::Federation(v1::ChangeTrustRequest { change: Some(change) })
+    Change::Federation(v1::FederationChange { change: Some(change) })
 }
 
 impl<C> Step<C> {

@@ -32,7 +32,7 @@ pub(crate) enum ChannelsCommand {
 pub(crate) struct AddChannel {
     /// Name of the channel, such as dba-slack
     pub(crate) name: String,
-    /// Send signed JSON requests to this URL; the signing secret is printed once
+    /// Send signed JSON requests to this URL; only you can read the signing secret
     #[arg(long, value_name = "URL")]
     pub(crate) webhook: Option<String>,
     /// Post to this Slack incoming webhook; `-` reads the URL from standard input

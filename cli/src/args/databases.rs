@@ -1,8 +1,8 @@
 //! Arguments of `writ databases`.
 
 use clap::{Args, Subcommand, ValueEnum};
+use writ_model::config::CredentialRef;
 use writ_model::config::SHARED_CONNECTIONS;
-use writ_model::credential::VaultRef;
 use writ_model::label::LabelMode;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
@@ -121,9 +121,12 @@ pub(crate) struct AddDatabase {
     /// Environment variable of the edge that contains the password
     #[arg(long, value_name = "VARIABLE")]
     pub(crate) password_variable: Option<String>,
-    /// Vault secret that contains the password, as secret/data/PATH#FIELD
-    #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["password_file", "password_variable"])]
-    pub(crate) password_vault: Option<VaultRef>,
+    /// Secret store or cloud login that supplies the password
+    ///
+    /// The forms are `rds-iam`, `rds-iam:REGION`, `aws-secret:NAME`, `cloud-sql`, `azure`, `vault:database/static-creds/ROLE` and
+    /// `vault:secret/data/PATH#FIELD`. The edge's credential_sources must list it, and its credential_hosts must list the host.
+    #[arg(long, alias = "password-vault", value_name = "SOURCE", conflicts_with_all = ["password_file", "password_variable"])]
+    pub(crate) password_from: Option<CredentialRef>,
     #[command(flatten)]
     pub(crate) login: LimitedLogins,
     /// TLS mode for connections from the edge to the server
@@ -174,9 +177,9 @@ pub(crate) struct LimitedLogins {
     /// Environment variable of the edge that contains the restricted role's password
     #[arg(long, value_name = "VARIABLE", group = "restricted_password")]
     pub(crate) restricted_password_variable: Option<String>,
-    /// Vault secret that contains the restricted role's password
-    #[arg(long, value_name = "REFERENCE", group = "restricted_password")]
-    pub(crate) restricted_password_vault: Option<VaultRef>,
+    /// Secret store or cloud login that supplies the restricted role's password
+    #[arg(long, value_name = "SOURCE", group = "restricted_password")]
+    pub(crate) restricted_password_from: Option<CredentialRef>,
     /// Role for other sessions that may see no sensitive column and need an approval for DDL
     #[arg(long, value_name = "ROLE")]
     pub(crate) writer_username: Option<String>,
@@ -186,9 +189,9 @@ pub(crate) struct LimitedLogins {
     /// Environment variable of the edge that contains the writer role's password
     #[arg(long, value_name = "VARIABLE", group = "writer_password")]
     pub(crate) writer_password_variable: Option<String>,
-    /// Vault secret that contains the writer role's password
-    #[arg(long, value_name = "REFERENCE", group = "writer_password")]
-    pub(crate) writer_password_vault: Option<VaultRef>,
+    /// Secret store or cloud login that supplies the writer role's password
+    #[arg(long, value_name = "SOURCE", group = "writer_password")]
+    pub(crate) writer_password_from: Option<CredentialRef>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]

@@ -37,6 +37,9 @@ pub(crate) struct MachineArgs {
     /// With localhost or a loopback address, the services accept only local connections.
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
+    /// Further name for this machine's certificates, such as that of a load balancer; repeatable
+    #[arg(long = "alt-name", value_name = "HOST")]
+    pub(crate) alt_names: Vec<String>,
     /// First of the nine ports that the services use [default: 7400, or the cluster's]
     ///
     /// The control plane listens on this port, the edge on the next one, and the lake on the two after that.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use writ_model::config::BEHIND_POOLER;
-use writ_model::credential::VaultRef;
+use writ_model::config::CredentialRef;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -302,12 +302,12 @@ fn row(database: v1::Database) -> Value {
 fn credential(
     file: Option<String>,
     variable: Option<String>,
-    vault: Option<VaultRef>,
+    source: Option<CredentialRef>,
 ) -> v1::CredentialRef {
-    let from = match (file, variable, vault) {
+    let from = match (file, variable, source) {
         (Some(path), _, _) => v1::credential_ref::From::File(path),
         (None, Some(name), _) => v1::credential_ref::From::Variable(name),
-        (None, None, Some(reference)) => v1::credential_ref::From::Vault(reference.to_string()),
+        (None, None, Some(reference)) => return (&reference).into(),
         (None, None, None) => v1::credential_ref::From::None(true),
     };
     v1::CredentialRef { from: Some(from) }
@@ -322,23 +322,25 @@ pub(super) struct LoginOptions {
 impl LoginOptions {
     /// Returns the options for the restricted role, and those for the writer role.
     pub(super) fn of(all: LimitedLogins) -> [Self; 2] {
-        let of =
-            |username, file: Option<String>, variable: Option<String>, vault: Option<VaultRef>| {
-                let is_given = file.is_some() || variable.is_some() || vault.is_some();
-                Self { username, credential: is_given.then(|| credential(file, variable, vault)) }
-            };
+        let of = |username,
+                  file: Option<String>,
+                  variable: Option<String>,
+                  source: Option<CredentialRef>| {
+            let is_given = file.is_some() || variable.is_some() || source.is_some();
+            Self { username, credential: is_given.then(|| credential(file, variable, source)) }
+        };
         [
             of(
                 all.restricted_username,
                 all.restricted_password_file,
                 all.restricted_password_variable,
-                all.restricted_password_vault,
+                all.restricted_password_from,
             ),
             of(
                 all.writer_username,
                 all.writer_password_file,
                 all.writer_password_variable,
-                all.writer_password_vault,
+                all.writer_password_from,
             ),
         ]
     }
@@ -378,7 +380,7 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
         host: add.host,
         port: add.port.into(),
         username: add.username,
-        credential: Some(credential(add.password_file, add.password_variable, add.password_vault)),
+        credential: Some(credential(add.password_file, add.password_variable, add.password_from)),
         restricted: restricted.complete("restricted")?,
         writer: writer.complete("writer")?,
         tls: tls.into(),

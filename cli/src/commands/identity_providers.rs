@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use writ_proto::v1;
-use writ_proto::v1::change_trust_request::Change;
-use writ_proto::v1::trust::Kind;
+use writ_proto::v1::federation_change::Change;
+use writ_proto::v1::federation_setting::Kind;
 
 use super::auth::paste;
 use super::databases::done;
@@ -82,14 +82,14 @@ fn sha256(text: &str) -> Vec<u8> {
 }
 
 async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
-    let request = v1::ChangeTrustRequest { change: Some(change) };
+    let request = v1::FederationChange { change: Some(change) };
     client::once_approved(admin, false, async |admin| admin.change_trust(request.clone()).await)
         .await
 }
 
 /// Returns the change that adds a trust.
 pub(crate) fn add(kind: Kind) -> Change {
-    Change::Add(v1::Trust { kind: Some(kind) })
+    Change::Add(v1::FederationSetting { kind: Some(kind) })
 }
 
 fn add_provider(args: AddProvider) -> Result<Change> {
@@ -170,7 +170,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-fn row(trust: v1::Trust) -> Value {
+fn row(trust: v1::FederationSetting) -> Value {
     let (kind, name, details) = match trust.kind {
         Some(Kind::Provider(provider)) => {
             let mut details =

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use writ_proto::v1;
-use writ_proto::v1::trust::Kind;
+use writ_proto::v1::federation_setting::Kind;
 
 use super::state_files::{DevSettings, SECRETS};
 use super::{launch, progress, ready, sample_logins};
@@ -108,7 +108,7 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
     for trust in
         [provider, scim_token(NAME.to_owned(), &scim_secret(dir)?)].into_iter().chain(mappings)
     {
-        let request = v1::ChangeTrustRequest { change: Some(add(trust)) };
+        let request = v1::FederationChange { change: Some(add(trust)) };
         sample_logins::approved(dir, async |admin| admin.change_trust(request.clone()).await)
             .await?;
     }

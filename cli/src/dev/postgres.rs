@@ -23,7 +23,7 @@ pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
 /// The role that can also change rows.
 pub(super) const WRITER_ROLE: &str = "shop_writer";
 /// The sample database.
-const SHOP: &str = "shop";
+pub(super) const SHOP: &str = "shop";
 /// The sample's tables and rows.
 const SHOP_SQL: &str = include_str!("../../assets/shop.sql");
 /// The users to run PostgreSQL as if this process is root, because PostgreSQL refuses to run as

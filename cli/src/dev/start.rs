@@ -223,12 +223,15 @@ async fn start_control_plane(
         lake_ingest: Some(choices.lake_ingest().to_string()),
         token_valid_seconds: 12 * 3_600,
         sso_token_valid_seconds: None,
-        oidc_issuer: None,
-        oidc_client_id: None,
-        first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
+        lake_public_address: None,
+        bootstrap: crate::planes::BootstrapOptions {
+            first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
+            ..Default::default()
+        },
         http_listen: Some(choices.published(choices.http())),
         http_cert_file: None,
         http_key_file: None,
+        trusted_proxies: Vec::new(),
         http_plaintext: choices.in_container,
         console_listen: Some(choices.published(choices.console())),
         console_url: choices.in_container.then(|| format!("http://{}", choices.console())),
@@ -319,6 +322,16 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         statements_per_second_of_agents: 500,
         buffer_bytes_max: 1024 * 1024 * 1024,
         credentials_dir: dir.join(SECRETS),
+        credential_sources: Vec::new(),
+        credential_hosts: Vec::new(),
+        database_idle_seconds: None,
+        always_watched: choices
+            .database_url
+            .is_none()
+            .then(|| super::postgres::SHOP.to_owned())
+            .into_iter()
+            .collect(),
+        trusted_proxies: Vec::new(),
         vault_address: None,
         vault_token_file: None,
         vault_ca_file: None,

@@ -214,7 +214,11 @@ pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply)
     let last =
         format!("the last one was made {}", ago(status.last_backup_micros, status.now_micros));
     match status.last_backup_micros {
-        0 => report.warn(CHECK, "the control plane has never been backed up", fix),
+        0 => report.warn(
+            CHECK,
+            "the control plane has never been backed up, or not since it was restored",
+            fix,
+        ),
         at if at < status.now_micros - 2 * DAY_MICROS => report.warn(CHECK, last, fix),
         _ => report.otherwise_ok(CHECK, last),
     }

@@ -21,6 +21,12 @@ pub(crate) async fn make(
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
     crate::setup::layout::check_owner(&config.data_dir)?;
+    if let Some(missing) = file.parent().filter(|it| *it != Path::new("") && !it.is_dir()) {
+        return Err(failed(&format!(
+            "the directory {} does not exist; create it first",
+            missing.display()
+        )));
+    }
     let mut backup =
         BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
     let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());

@@ -6,7 +6,7 @@ use serde::de::value::Error as ValueError;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
-use super::{ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
+use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
 use crate::failure::{Failure, Result, file, nearest, with_suggestion};
 use crate::setup::layout;
 
@@ -14,10 +14,30 @@ use crate::setup::layout;
 pub(crate) trait ConfigFile: DeserializeOwned {
     /// The file's name without `.toml`. For `edge`, `WRIT_EDGE_LISTEN` overrides the option `listen`.
     const NAME: &'static str;
+
+    fn options() -> Vec<&'static str> {
+        option_names::<Self>().to_vec()
+    }
+
+    fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
+        table.try_into()
+    }
 }
 
 impl ConfigFile for ControlPlaneFile {
     const NAME: &'static str = "control-plane";
+
+    fn options() -> Vec<&'static str> {
+        [option_names::<Self>(), option_names::<BootstrapOptions>()].concat()
+    }
+
+    /// serde's own flattening would leave the option's name out of errors.
+    fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
+        let (bootstrap, rest): (toml::Table, toml::Table) = table
+            .into_iter()
+            .partition(|it| option_names::<BootstrapOptions>().contains(&it.0.as_str()));
+        Ok(Self { bootstrap: bootstrap.try_into()?, ..rest.try_into()? })
+    }
 }
 
 impl ConfigFile for EdgeFile {
@@ -71,7 +91,7 @@ fn parse<T: ConfigFile>(
     let mut other_readings = Vec::new();
     for (variable, value) in variables {
         let Some(option) = variable.strip_prefix(&prefix).map(str::to_lowercase) else { continue };
-        let options = option_names::<T>();
+        let options = T::options();
         if options.contains(&option.as_str()) {
             let mut readings = readings(&value);
             table.extend(readings.next().map(|first| (option.clone(), first)));
@@ -85,7 +105,7 @@ fn parse<T: ConfigFile>(
         }
     }
     loop {
-        let problem = match table.clone().try_into() {
+        let problem = match T::from_table(table.clone()) {
             Ok(config) => return Ok(config),
             Err(error) => error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
         };
@@ -205,12 +225,7 @@ mod tests {
     #[test]
     fn every_option_is_documented() {
         let reference = include_str!("../../../docs/reference/configuration.md");
-        let all = [
-            option_names::<ControlPlaneFile>(),
-            option_names::<EdgeFile>(),
-            option_names::<LakeFile>(),
-        ]
-        .concat();
+        let all = [ControlPlaneFile::options(), EdgeFile::options(), LakeFile::options()].concat();
         let missing: Vec<_> =
             all.iter().filter(|name| !reference.contains(&format!("`{name}`"))).collect();
         assert!(all.len() > 70 && missing.is_empty(), "{missing:?}");

@@ -7,7 +7,7 @@ use writ_console::{ConsolePorts, ConsoleSettings};
 use writ_control_plane::app::{ConsoleBackend, ConsoleConfig, ConsoleFactory, HttpConfig};
 
 use super::ControlPlaneFile;
-use super::http_options::{TlsOptions, public_origin};
+use super::http_options::{ListenerOptions, public_origin};
 use crate::failure::{Failure, Result, file};
 
 /// Returns the settings of the SCIM listener and of the console.
@@ -15,7 +15,12 @@ pub(super) fn listeners(
     file: &ControlPlaneFile,
 ) -> Result<(Option<HttpConfig>, Option<ConsoleConfig>)> {
     let tls = (file.http_cert_file.clone(), file.http_key_file.clone());
-    let options = TlsOptions { prefix: "http", files: tls, is_plaintext: file.http_plaintext };
+    let options = ListenerOptions {
+        prefix: "http",
+        files: tls,
+        is_plaintext: file.http_plaintext,
+        trusted_proxies: file.trusted_proxies.clone(),
+    };
     let scim =
         file.http_listen.map(|listen| options.listener("http_listen", listen)).transpose()?;
     let console = match (file.console_listen, &file.console_url) {

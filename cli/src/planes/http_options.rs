@@ -5,19 +5,21 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use url::{Host, Url};
+use writ_node::client_address::ProxyNetworks;
 use writ_node::http_listener::HttpConfig;
 
 use crate::failure::{Failure, Result};
 
-/// The options `PREFIX_cert_file`, `PREFIX_key_file` and `PREFIX_plaintext`.
-pub(super) struct TlsOptions {
+/// The options `PREFIX_cert_file`, `PREFIX_key_file`, `PREFIX_plaintext` and `trusted_proxies`.
+pub(super) struct ListenerOptions {
     pub(super) prefix: &'static str,
     /// The certificate chain and the private key.
     pub(super) files: (Option<PathBuf>, Option<PathBuf>),
     pub(super) is_plaintext: bool,
+    pub(super) trusted_proxies: Vec<String>,
 }
 
-impl TlsOptions {
+impl ListenerOptions {
     /// Returns the settings of the listener whose address is in `option`.
     pub(super) fn listener(&self, option: &str, listen: SocketAddr) -> Result<HttpConfig> {
         let prefix = self.prefix;
@@ -30,7 +32,9 @@ impl TlsOptions {
                 )));
             }
         };
-        Ok(HttpConfig { listen, tls })
+        let proxies = ProxyNetworks::parse("trusted_proxies", &self.trusted_proxies)
+            .map_err(Failure::usage)?;
+        Ok(HttpConfig { listen, tls, proxies })
     }
 }
 

@@ -26,7 +26,7 @@ mod workload;
 pub(crate) use config_file::{load, load_or_standard};
 pub(crate) use http_options::is_secure;
 pub(crate) use options::{
-    ControlPlaneFile, EdgeFile, LakeFile, WorkerFile, sessions_per_agent_max,
+    BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile, sessions_per_agent_max,
 };
 pub(crate) use startup::RunningPlane;
 

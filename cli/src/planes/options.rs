@@ -29,15 +29,9 @@ pub(crate) struct ControlPlaneFile {
     /// The lifetime of a token from single sign-on or workload identity, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sso_token_valid_seconds: Option<u64>,
-    /// The issuer URL of a new cluster's identity provider.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) oidc_issuer: Option<String>,
-    /// Writ's client ID at that provider.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) oidc_client_id: Option<String>,
-    /// The first administrator's user name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) first_admin: Option<String>,
+    /// The options that only a new cluster reads. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) bootstrap: BootstrapOptions,
     /// The listen address for HTTP, which serves SCIM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) http_listen: Option<SocketAddr>,
@@ -50,6 +44,9 @@ pub(crate) struct ControlPlaneFile {
     /// Allows HTTP without TLS on an address other than loopback, behind a proxy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) http_plaintext: bool,
+    /// The networks of the reverse proxies whose `X-Forwarded-For` header is accepted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) trusted_proxies: Vec<String>,
     /// The console's listen address. It uses the three `http_` options above.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) console_listen: Option<SocketAddr>,
@@ -59,6 +56,9 @@ pub(crate) struct ControlPlaneFile {
     /// The `host:port` of the lake's SQL endpoint, which the console queries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lake_sql: Option<String>,
+    /// The `host:port` at which users reach that endpoint, if it differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lake_public_address: Option<String>,
     /// The listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics_listen: Option<SocketAddr>,
@@ -68,6 +68,20 @@ pub(crate) struct ControlPlaneFile {
     /// The settings for running in Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<KubernetesOptions>,
+}
+
+/// The first login of a new cluster, in `control-plane.toml`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BootstrapOptions {
+    /// The issuer URL of a new cluster's identity provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) oidc_issuer: Option<String>,
+    /// Writ's client ID at that provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) oidc_client_id: Option<String>,
+    /// The first administrator's user name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_admin: Option<String>,
 }
 
 impl ControlPlaneFile {
@@ -202,6 +216,21 @@ pub(crate) struct EdgeFile {
     /// The directory that database credential files must be in.
     #[serde(default = "credentials_dir")]
     pub(crate) credentials_dir: PathBuf,
+    /// The secrets and cloud logins that databases may use. A name may end in `*`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) credential_sources: Vec<String>,
+    /// The database servers that may receive a credential, as `HOST[:PORT]` or `*.DOMAIN[:PORT]`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) credential_hosts: Vec<String>,
+    /// The time without clients after which the edge disconnects from a database, in seconds; 0 means never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) database_idle_seconds: Option<u64>,
+    /// The databases from which it never disconnects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) always_watched: Vec<String>,
+    /// The networks of the reverse proxies whose `X-Forwarded-For` header the MCP listener accepts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) trusted_proxies: Vec<String>,
     /// The address of the Vault server that holds database passwords, as `https://host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault_address: Option<String>,

@@ -88,7 +88,11 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         console: super::http::console_factory(&file)?,
         ..ControlPlanePorts::standard()
     };
-    let first_login = match (file.oidc_issuer, file.oidc_client_id, file.first_admin) {
+    let first_login = match (
+        file.bootstrap.oidc_issuer,
+        file.bootstrap.oidc_client_id,
+        file.bootstrap.first_admin,
+    ) {
         (Some(issuer), Some(client_id), Some(admin)) => {
             Some(FirstLogin { provider: Some((issuer, client_id)), admin })
         }
@@ -112,6 +116,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_VALID),
         first_login,
         lake_sql: file.lake_sql,
+        lake_public_address: file.lake_public_address,
         metrics_listen: file.metrics_listen,
         shares_host: file.shares_host,
         enrollment: file
@@ -153,16 +158,20 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use std::time::Duration;
 
-    use writ_edge_proxy::app::{
-        CredentialsConfig, EdgePorts, EdgeProcessConfig, RestartConfig, start,
-    };
+    use writ_edge_proxy::app::{EdgePorts, EdgeProcessConfig, RestartConfig, start};
     use writ_edge_proxy::telemetry::TracingSettings;
+    use writ_edge_proxy::upstream::{CredentialAllowList, CredentialsConfig};
     let (mcp, vault) = (mcp_config(&file)?, vault_config(&file)?);
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
-    let proxies = writ_edge_proxy::ProxyNetworks::parse(&file.proxy_protocol_networks);
+    let allowed = CredentialAllowList::new(file.credential_sources, &file.credential_hosts)
+        .map_err(Failure::usage)?;
+    let proxies = writ_node::client_address::ProxyNetworks::parse(
+        "proxy_protocol_networks",
+        &file.proxy_protocol_networks,
+    );
     let config = EdgeProcessConfig {
         traces,
         mcp,
@@ -188,8 +197,12 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
             keep_sessions: Duration::from_secs(file.keep_sessions_seconds),
             flush: Duration::from_secs(file.flush_seconds),
         },
-        census_every: Duration::from_secs(file.census_seconds),
-        credentials: CredentialsConfig { dir: file.credentials_dir, vault },
+        watching: writ_edge_proxy::database::WatchSettings {
+            census_every: Duration::from_secs(file.census_seconds),
+            idle_after: file.database_idle_seconds.map(Duration::from_secs),
+            always_watched: file.always_watched,
+        },
+        credentials: CredentialsConfig { dir: file.credentials_dir, vault, allowed },
         limits: writ_edge_proxy::limits::LimitsConfig {
             sessions_per_principal_max: file.sessions_per_principal_max,
             sessions_per_agent_max: file.sessions_per_agent_max,
@@ -227,7 +240,7 @@ fn vault_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::upstream::Vau
 fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>> {
     use writ_edge_proxy::mcp::{McpConfig, ServerSettings};
 
-    use super::http_options::{TlsOptions, origin, public_origin};
+    use super::http_options::{ListenerOptions, origin, public_origin};
     let Some(listen) = file.mcp_listen else {
         return file
             .mcp_url
@@ -235,8 +248,13 @@ fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>
             .map_or(Ok(None), |_| Err(Failure::usage("mcp_url needs mcp_listen")));
     };
     let files = (file.mcp_cert_file.clone(), file.mcp_key_file.clone());
-    let http = TlsOptions { prefix: "mcp", files, is_plaintext: file.mcp_plaintext }
-        .listener("mcp_listen", listen)?;
+    let http = ListenerOptions {
+        prefix: "mcp",
+        files,
+        is_plaintext: file.mcp_plaintext,
+        trusted_proxies: file.trusted_proxies.clone(),
+    }
+    .listener("mcp_listen", listen)?;
     let given = file.mcp_url.as_deref().map(|url| url.strip_suffix("/mcp").unwrap_or(url));
     let url = format!("{}/mcp", public_origin("mcp_url", given, &http, &file.host_names)?);
     let console_url =

@@ -23,6 +23,8 @@ pub(super) struct NewConfig {
     pub(super) plane: Plane,
     pub(super) text: String,
     pub(super) listeners: Vec<SocketAddr>,
+    /// The names in the certificate. Clients are told the first.
+    pub(super) host_names: Vec<String>,
     /// The loopback address that the host names, if it names one.
     loopback: Option<IpAddr>,
 }
@@ -39,13 +41,14 @@ impl NewConfig {
             if plane == Plane::Edge { "reload" } else { "restart" }
         );
         let mut config = Self {
+            host_names: [&[host.to_owned()], &machine.alt_names[..]].concat(),
             plane,
             text,
             listeners: Vec::new(),
             loopback: address.filter(IpAddr::is_loopback),
         };
         config.set("data_dir", layout::data_dir(name).display().to_string());
-        config.set("host_names", vec![host]);
+        config.set("host_names", config.host_names.clone());
         let metrics_port = match plane {
             Plane::Edge => {
                 config.listen(

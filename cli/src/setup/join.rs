@@ -98,6 +98,7 @@ pub(super) async fn enroll(
 ) -> Result<String> {
     let plane = config.plane;
     let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));
+    let host_names = config.host_names.clone();
     let name = name.map_or_else(|| default_name(plane, host), str::to_owned);
     let ca_pem = token.download_ca().await?;
     config.set_cluster(token, &name);
@@ -122,7 +123,7 @@ pub(super) async fn enroll(
         kind,
         name,
         environment: token.environment.parse().ok(),
-        host_names: vec![host.to_owned()],
+        host_names,
         control_plane: token.urls(),
         ca_file: data_dir.join("ca.pem"),
         join_token: Some(token.secret.clone()),

@@ -141,7 +141,7 @@ async function refresh() {
   else schedule();
 }
 
-// A browser allows only six connections to a host, so a hidden tab polls instead of keeping a stream.
+// A hidden tab polls instead of keeping a stream.
 function schedule() {
   const followsApprovals = "approvals" in main().dataset;
   if (followsApprovals && !document.hidden) {
@@ -155,18 +155,35 @@ function schedule() {
   if (delayMs > 0) timer = setTimeout(refresh, delayMs);
 }
 
+// A browser allows only six connections to a host, so one tab holds the stream and passes its events to the others.
 function openStream() {
   heardAt = Date.now();
-  stream = new EventSource("/inbox/changes");
-  stream.onmessage = (event) => {
+  const tabs = new BroadcastChannel("inbox");
+  const closed = new AbortController();
+  const receive = ({ data }) => {
     heardAt = Date.now();
-    if (event.data === "change") refresh();
-  };
-  stream.onerror = () => {
+    if (data === "change") refresh();
+    if (data !== "error") return;
     closeStream();
     clearTimeout(timer);
     timer = setTimeout(refresh, 1000);
   };
+  const share = (data) => {
+    tabs.postMessage(data);
+    receive({ data });
+  };
+  const hold = (release) => {
+    if (closed.signal.aborted) return release();
+    const source = new EventSource("/inbox/changes");
+    source.onmessage = (event) => share(event.data);
+    source.onerror = () => share("error");
+    closed.signal.onabort = () => release(source.close());
+  };
+  tabs.onmessage = receive;
+  stream = { close: () => (tabs.close(), closed.abort()) };
+  // A shared stream sends this tab no first event for the changes since the page was loaded.
+  navigator.locks.query().then(({ held }) => held.length > 0 && refresh());
+  navigator.locks.request("inbox", { signal: closed.signal }, () => new Promise(hold)).catch(() => {});
 }
 
 function closeStream() {

@@ -61,6 +61,9 @@ impl From<tonic::Status> for PageError {
             Code::NotFound => Self::not_found(message),
             Code::InvalidArgument => Self::invalid(message),
             Code::FailedPrecondition => Self::new(StatusCode::CONFLICT, "Refused", message),
+            Code::ResourceExhausted => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many requests", message)
+            }
             Code::Aborted => {
                 Self::new(StatusCode::BAD_GATEWAY, "The request did not complete", message)
             }

@@ -136,6 +136,14 @@ async fn finish_login(
     if login.token.is_empty() { Err(unknown_login()) } else { Ok(login) }
 }
 
+/// Returns the name of one login's cookie. Several tabs can log in at the same time.
+fn login_cookie(state: &str) -> String {
+    format!(
+        "{LOGIN_COOKIE}-{}",
+        state.chars().filter(char::is_ascii_alphanumeric).take(8).collect::<String>()
+    )
+}
+
 fn unknown_login() -> PageError {
     PageError::forbidden("This login has expired or was started in another browser. Start again.")
 }
@@ -147,8 +155,9 @@ pub(crate) async fn start(
     let login = start_login(&console, &query.provider, false).await?;
     let (next, provider) =
         (URL_SAFE_NO_PAD.encode(local_path(&query.next)), URL_SAFE_NO_PAD.encode(&query.provider));
+    let name = login_cookie(&login.state);
     let value = [login.state, login.attempt, next, provider].join(".");
-    let cookie = console.set_cookie(LOGIN_COOKIE, &value, LOGIN_VALID);
+    let cookie = console.set_cookie(&name, &value, LOGIN_VALID);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
 }
 
@@ -170,8 +179,9 @@ pub(crate) async fn callback(
             return finish_step_up(&console, &session, pending, query).await;
         }
     }
+    let name = login_cookie(&query.state);
     let fields: Vec<&str> =
-        console.cookie(&headers, LOGIN_COOKIE).unwrap_or_default().split('.').collect();
+        console.cookie(&headers, &name).unwrap_or_default().split('.').collect();
     let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login()) };
     if state != query.state {
         return Err(unknown_login());
@@ -183,7 +193,7 @@ pub(crate) async fn callback(
     console.end_session(&headers);
     let cookies = [
         console.start_session(login, decode(provider)),
-        console.set_cookie(LOGIN_COOKIE, "", DurationMs(0)),
+        console.set_cookie(&name, "", DurationMs(0)),
     ];
     let cookies = AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie)));
     Ok((cookies, redirect(&console, &decode(next))).into_response())

@@ -226,6 +226,27 @@ impl FederationService {
         let claims = client.complete(claims, tokens).await?;
         let issuer = claims.text("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
+        let before = self.leader.state();
+        if let Some(id) = before
+            .credentials
+            .federation
+            .user(&issuer, &subject)
+            .filter(|id| check_withheld(&before, id).is_err())
+        {
+            // The claims may confirm the membership. If they do not, the log must show no login.
+            self.submit(FederationCommand::LogInUser {
+                provider: provider.clone(),
+                claims: claims.clone(),
+                login: None,
+            })
+            .await?;
+            if let Err(refusal) = check_withheld(&self.leader.state(), id) {
+                self.leader
+                    .note_outside_refusal(format!("log in as {id}"), &refusal.to_string())
+                    .await;
+                return Err(refusal.into());
+            }
+        }
         let command = FederationCommand::LogInUser { provider: provider.clone(), claims, login };
         self.submit(command).await?;
         // The provider or the link may have been removed since the command was decided.
@@ -233,12 +254,17 @@ impl FederationService {
         state.credentials.federation.provider(provider)?;
         let id = state.credentials.federation.user(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
-        let policies = std::cell::LazyCell::new(|| {
-            writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()
-        });
-        state.check_withheld(id, |group| {
-            policies.as_ref().is_none_or(|it| it.may_restrict(group))
-        })?;
+        check_withheld(&state, id)?;
         Ok(state.actor(id).map_err(Refusal::from)?)
     }
+}
+
+fn check_withheld(
+    state: &writ_control_core::ControlState,
+    id: &writ_model::PrincipalId,
+) -> Result<(), Refusal> {
+    let policies = std::cell::LazyCell::new(|| {
+        writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()
+    });
+    state.check_withheld(id, |group| policies.as_ref().is_none_or(|it| it.may_restrict(group)))
 }

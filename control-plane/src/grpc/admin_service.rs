@@ -66,7 +66,13 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let caller = auth::caller(&request)?;
         Ok(Response::new(v1::WhoAmIReply {
-            lake_address: self.local.lake_sql.clone().unwrap_or_default(),
+            lake_address: self
+                .local
+                .lake_public_address
+                .as_ref()
+                .or(self.local.lake_sql.as_ref())
+                .cloned()
+                .unwrap_or_default(),
             principal: Some((&caller.actor().principal).into()),
             on_behalf_of: caller.actor().chain_ids().map(ToString::to_string).collect(),
             token_expires_at_micros: caller.token_expires_at().0,
@@ -165,7 +171,7 @@ impl AdminService for AdminHandler {
 
     async fn change_trust(
         &self,
-        request: Request<v1::ChangeTrustRequest>,
+        request: Request<v1::FederationChange>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = auth::caller(&request)?;
         self.apply_trust_change(&caller, request.into_inner()).await.map(Response::new)
@@ -174,7 +180,7 @@ impl AdminService for AdminHandler {
     async fn list_trusts(
         &self,
         _: Request<v1::Empty>,
-    ) -> Result<Response<v1::ListTrustsReply>, Status> {
+    ) -> Result<Response<v1::FederationSettings>, Status> {
         Ok(Response::new(federation::list_trusts(&self.leader.state().credentials.federation)))
     }
 

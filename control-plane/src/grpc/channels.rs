@@ -60,10 +60,13 @@ impl AdminHandler {
             && secret.is_empty()
         {
             // A repeated command must find its request.
+            let state = self.leader.state();
+            let own = |sealed: &String| {
+                Some(self.notifier.open(&name, sealed)?.secret_for(author)?.to_vec())
+            };
+            let in_use = state.channel(&name).ok().and_then(|it| own(&it.channel.sealed_target));
             let proposed =
-                self.leader.state().proposed_secrets().find_map(|it| {
-                    Some(self.notifier.open(&name, it)?.secret_for(author)?.to_vec())
-                });
+                state.proposed_secrets().filter_map(own).find(|it| Some(it) != in_use.as_ref());
             *secret = proposed.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
             *issued_to = Some(author.clone());
         }

@@ -5,7 +5,8 @@ use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::gate::effects::ChangedValue;
 use writ_control_core::{
-    ActorName, Approval, Command, Event, Refusal, Submission, UnapprovedChange, decide,
+    ActorName, Approval, ApprovalStatus, Command, Event, Refusal, Submission, UnapprovedChange,
+    decide,
 };
 use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest};
@@ -16,6 +17,7 @@ use writ_proto::approvals::APPROVAL_KEY;
 use crate::auth::caller::Caller;
 use crate::convert::{id, status};
 use crate::grpc::admin_handler::AdminHandler;
+use crate::ids::{REQUEST, RequestId};
 use crate::leader::{CommandOutcome, SubmitError};
 
 fn waiting(message: String, request: &str) -> Status {
@@ -77,9 +79,16 @@ impl AdminHandler {
         let command = self.with_approved_change(command)?;
         // The diff must start from the set that the digest covers, which cannot be older than this one.
         let in_force = self.leader.state().policies.clone();
-        let mut needed = match self.leader.submit(caller.name(), command.clone()).await {
-            Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => needed,
-            outcome => return outcome.map_err(|error| status(&error)),
+        let mut needed = loop {
+            match self.leader.submit(caller.name(), command.clone()).await {
+                Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => break needed,
+                Err(error) => return Err(status(&error)),
+                Ok(outcome) => {
+                    if let Some(outcome) = self.current_outcome(outcome)? {
+                        return Ok(outcome);
+                    }
+                }
+            }
         };
         let digest = needed.digest;
         let requested = |it: &Approval| requested(&self.leader.state(), self.leader.log_time(), it);
@@ -104,6 +113,36 @@ impl AdminHandler {
         Err(new.or_else(pending).unwrap_or_else(|| {
             Status::aborted("the request was just decided; see `writ approvals list --all`")
         }))
+    }
+
+    /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.
+    /// `None` means that the command must run again, to collect its secret.
+    fn current_outcome(&self, outcome: CommandOutcome) -> Result<Option<CommandOutcome>, Status> {
+        let made = outcome.events.iter().find(
+            |it| matches!(it, Event::ApprovalRequested { request, .. } if request.config.is_some()),
+        );
+        let Some(id) = made.and_then(Event::approval) else { return Ok(Some(outcome)) };
+        let state = self.leader.state();
+        let ended = || {
+            Status::failed_precondition(format!(
+                "this call made the request {id}, which has ended; to ask again, use a new idempotency key"
+            ))
+        };
+        let approval = state.approvals.get(id).ok_or_else(ended)?;
+        match approval.status {
+            ApprovalStatus::Pending => Err(requested(&state, self.leader.log_time(), approval)),
+            ApprovalStatus::Used
+                if approval.request.config.iter().any(|it| it.applies_on_approval()) =>
+            {
+                Ok(Some(CommandOutcome {
+                    events: Vec::new(),
+                    last: state.last,
+                    epoch: state.epoch,
+                }))
+            }
+            ApprovalStatus::Granted | ApprovalStatus::Used => Ok(None),
+            _ => Err(ended()),
+        }
     }
 
     /// Returns true if the caller may run a command, now or with an approval.
@@ -153,6 +192,8 @@ impl AdminHandler {
             id: id("id", &self.ids.fresh("apr", self.leader.now()))?,
             change,
         };
+        // A retry of the command must find this request, and not run the command again after its approval.
+        let _ = REQUEST.try_with(RequestId::reuse_key);
         let outcome = self
             .leader
             .submit(caller.name(), request.into())

@@ -10,8 +10,8 @@ use writ_control_core::federation::trust::{
 use writ_control_core::federation::{Federation, FederationCommand};
 use writ_model::ProviderName;
 use writ_proto::v1;
-use writ_proto::v1::change_trust_request::Change;
-use writ_proto::v1::trust::Kind;
+use writ_proto::v1::federation_change::Change;
+use writ_proto::v1::federation_setting::Kind;
 
 use crate::auth::caller::Caller;
 use crate::convert::{id, invalid, some};
@@ -93,7 +93,7 @@ impl AdminHandler {
     pub(crate) async fn apply_trust_change(
         &self,
         caller: &Caller,
-        request: v1::ChangeTrustRequest,
+        request: v1::FederationChange,
     ) -> Result<v1::SubmitReply, Status> {
         let command = self.parse_trust_change(request)?.into();
         // Decide first, so that only an administrator can make this node contact a URL.
@@ -105,7 +105,7 @@ impl AdminHandler {
 
     pub(crate) fn parse_trust_change(
         &self,
-        request: v1::ChangeTrustRequest,
+        request: v1::FederationChange,
     ) -> Result<FederationCommand, Status> {
         let remove = |removal| FederationCommand::RemoveTrust { removal };
         Ok(match some("change", request.change)? {
@@ -128,7 +128,7 @@ impl AdminHandler {
         })
     }
 
-    fn parse_trust(&self, wire: v1::Trust) -> Result<Trust, Status> {
+    fn parse_trust(&self, wire: v1::FederationSetting) -> Result<Trust, Status> {
         Ok(match some("trust", wire.kind)? {
             Kind::Provider(provider) => self.parse_provider(provider)?,
             Kind::Mapping(wire) => {
@@ -206,7 +206,7 @@ fn parse_mapping(wire: v1::GroupMapping) -> Result<(ProviderName, GroupMapping),
 }
 
 /// Lists the providers, their SCIM tokens and mappings, and the workload rules.
-pub(crate) fn list_trusts(federation: &Federation) -> v1::ListTrustsReply {
+pub(crate) fn list_trusts(federation: &Federation) -> v1::FederationSettings {
     let mut trusts = Vec::new();
     for (name, provider) in federation.providers.iter() {
         trusts.push(Trust::Provider { name: name.clone(), settings: provider.settings.clone() });
@@ -218,10 +218,10 @@ pub(crate) fn list_trusts(federation: &Federation) -> v1::ListTrustsReply {
     let workloads = federation.workloads.to_map().into_iter();
     trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
     let trusts = trusts.into_iter().map(wire_trust).collect();
-    v1::ListTrustsReply { settings: trusts }
+    v1::FederationSettings { settings: trusts }
 }
 
-fn wire_trust(trust: Trust) -> v1::Trust {
+fn wire_trust(trust: Trust) -> v1::FederationSetting {
     let wire_issuer = |TokenIssuer { url, ca_pem }| {
         Some(v1::TokenIssuer { url, ca_pem: ca_pem.unwrap_or_default() })
     };
@@ -260,5 +260,5 @@ fn wire_trust(trust: Trust) -> v1::Trust {
             user: user.to_string(),
         }),
     };
-    v1::Trust { kind: Some(kind) }
+    v1::FederationSetting { kind: Some(kind) }
 }

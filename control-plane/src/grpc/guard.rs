@@ -42,6 +42,7 @@ pub(crate) struct GuardedHandlers {
 #[derive(Clone)]
 pub(crate) struct CallGuard {
     pub(crate) handlers: Arc<GuardedHandlers>,
+    pub(crate) logins: Arc<crate::auth::login_limit::LoginCallLimit>,
     pub(crate) relay: Arc<LeaderForwarder>,
     pub(crate) strangers: Arc<UnauthenticatedConnections>,
 }
@@ -73,10 +74,18 @@ impl CallGuard {
         }
         let sender = || authenticator.authenticate(operation, &presented(&request));
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-        if let Some(address) = connection
-            .and_then(|it| it.get_ref().remote_addr())
-            .filter(|it| self.strangers.has(*it))
+        let peer = connection.and_then(|it| it.get_ref().remote_addr());
+        // The node that received a forwarded call has counted it.
+        let is_forwarded =
+            request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
+        if let Some(client) = peer
+            .map(|it| it.ip())
+            .or_else(writ_node::client_address::of_http_request)
+            .filter(|_| !is_forwarded)
         {
+            self.logins.admit(operation, client, std::time::Instant::now())?;
+        }
+        if let Some(address) = peer.filter(|it| self.strangers.has(*it)) {
             // Only an authenticated connection may stay open.
             match sender() {
                 Ok(RequestSender::Principal(caller)) if caller.delegation().is_none() => {

@@ -89,7 +89,7 @@ pub(crate) struct NoLeaderMarker;
 pub(crate) struct OriginalClient {
     pub(crate) certificate: Option<CertificateDer<'static>>,
     /// True if another node forwarded the request.
-    relayed: bool,
+    pub(crate) relayed: bool,
 }
 
 /// Returns the certificate of the connection on which `request` arrived.

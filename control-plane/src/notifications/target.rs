@@ -130,9 +130,15 @@ async fn post(
     now: Timestamp,
 ) -> Result<(), DeliveryError> {
     let port = url.port_or_known_default().unwrap_or_default();
-    let addresses = address::resolve(&url, port, allow_private).await.map_err(|e| e.to_string())?;
-    // A proxy would reach an address that was not checked.
-    let client = http_client::builder(url.as_str(), None, ProxyUse::Never)?
+    let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
+        .iter()
+        .any(|it| std::env::var_os(it).is_some());
+    let addresses = match address::resolve(&url, port, allow_private).await {
+        // Only the proxy may know outside names. Without addresses, a direct connection fails.
+        Err(AddressError::Unresolved(_)) if has_proxy && url.scheme() == "https" => Vec::new(),
+        resolved => resolved.map_err(|e| e.to_string())?,
+    };
+    let client = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)?
         .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
     let request = client
         .build()

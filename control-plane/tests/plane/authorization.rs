@@ -44,8 +44,8 @@ fn the_table_lists_each_method_and_command_once() {
 
     for (method, message, prefix) in [
         ("Submit", "writ.v1.Command", ""),
-        ("ChangeTrust", "writ.v1.ChangeTrustRequest", ""),
-        ("ChangeTrust", "writ.v1.Trust", "add."),
+        ("ChangeTrust", "writ.v1.FederationChange", ""),
+        ("ChangeTrust", "writ.v1.FederationSetting", "add."),
     ] {
         let routes = OPERATIONS.iter().filter(|it| it.method == method).flat_map(|it| it.routes);
         for command in pool

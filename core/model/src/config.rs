@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::credential::{ClientCertificate, VaultRef};
+use crate::credential::{ClientCertificate, CloudCredential, VaultRef};
 use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
@@ -29,6 +29,8 @@ pub enum CredentialRef {
     Variable(String),
     /// A field of a secret in the edge's Vault.
     Vault(VaultRef),
+    /// A token or a secret from a cloud provider.
+    Cloud(CloudCredential),
     /// The database does not require a password.
     None,
 }
@@ -56,7 +58,7 @@ pub const SHARED_CONNECTIONS: u16 = 20;
 pub const SHARED_CONNECTIONS_MAX: u16 = 10_000;
 
 /// The reason why a database behind a connection pooler cannot be served.
-pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer, which does not forward startup parameters";
+pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer or RDS Proxy, which does not forward startup parameters";
 
 /// The pooling mode: how long a session keeps its database connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

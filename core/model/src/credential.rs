@@ -5,12 +5,22 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::CredentialRef;
+
 /// The longest reference, in bytes.
 pub const VAULT_REF_BYTES_MAX: usize = 512;
 /// An optional prefix that distinguishes a Vault reference from other credential references.
 const SCHEME: &str = "vault:";
 
-/// A field of a secret in a Vault (KV version 2), written `secret/data/PATH#FIELD`.
+const STATIC_ROLES: &str = "static-creds";
+
+/// Returns the part of a Vault path between the mount and the secret's name, if it is a supported one.
+fn endpoint(path: &str) -> Option<&str> {
+    path.rsplit_once('/')?.0.split('/').skip(1).find(|it| ["data", STATIC_ROLES].contains(it))
+}
+
+/// A field of a secret in a Vault (KV version 2), written `secret/data/PATH#FIELD`, or a static role, written
+/// `database/static-creds/ROLE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VaultRef {
@@ -23,6 +33,12 @@ impl VaultRef {
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
+    }
+
+    /// Returns true for a static role of the database secrets engine.
+    #[must_use]
+    pub fn is_static_role(&self) -> bool {
+        endpoint(&self.path) == Some(STATIC_ROLES)
     }
 
     /// The secret's field, such as `password`.
@@ -41,9 +57,15 @@ impl fmt::Display for VaultRef {
 impl FromStr for VaultRef {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("`{text}` {why}; write it as secret/data/PATH#FIELD");
+        let wrong = |why: &str| {
+            format!(
+                "`{text}` {why}; write it as secret/data/PATH#FIELD or database/static-creds/ROLE"
+            )
+        };
         let rest = text.strip_prefix(SCHEME).unwrap_or(text);
-        let (path, field) = rest.split_once('#').ok_or_else(|| wrong("names no field"))?;
+        let of_role = (endpoint(rest) == Some(STATIC_ROLES)).then_some((rest, "password"));
+        let (path, field) =
+            rest.split_once('#').or(of_role).ok_or_else(|| wrong("names no field"))?;
         if text.len() > VAULT_REF_BYTES_MAX {
             return Err(format!("a reference has at most {VAULT_REF_BYTES_MAX} bytes"));
         }
@@ -53,8 +75,8 @@ impl FromStr for VaultRef {
         if !path.chars().all(plain) || !path.split('/').all(part) {
             return Err(wrong("has an invalid path (only letters, digits and -_./ are allowed)"));
         }
-        if path.split('/').nth(1) != Some("data") || path.split('/').nth(2).is_none() {
-            return Err(wrong("is not the path of a KV version 2 secret"));
+        if endpoint(path).is_none() {
+            return Err(wrong("is not the path of a KV version 2 secret or of a static role"));
         }
         if field.is_empty() {
             return Err(wrong("names no field"));
@@ -73,6 +95,97 @@ impl TryFrom<String> for VaultRef {
 impl From<VaultRef> for String {
     fn from(reference: VaultRef) -> String {
         reference.to_string()
+    }
+}
+
+/// A credential that a cloud provider issues to the edge's own identity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum CloudCredential {
+    /// `rds-iam`, or `rds-iam:REGION` if the host's name has no region.
+    RdsIam(Option<String>),
+    /// `aws-secret:NAME` or `aws-secret:ARN`, in AWS Secrets Manager.
+    AwsSecret(String),
+    /// `cloud-sql`: an access token for Cloud SQL's IAM authentication.
+    CloudSql,
+    /// `azure`: an access token from Microsoft Entra ID.
+    Azure,
+}
+
+impl fmt::Display for CloudCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RdsIam(None) => f.write_str("rds-iam"),
+            Self::RdsIam(Some(region)) => write!(f, "rds-iam:{region}"),
+            Self::AwsSecret(name) => write!(f, "aws-secret:{name}"),
+            Self::CloudSql => f.write_str("cloud-sql"),
+            Self::Azure => f.write_str("azure"),
+        }
+    }
+}
+
+/// Returns true for a name such as `eu-west-1`. It becomes part of a host name.
+#[must_use]
+pub fn is_aws_region(text: &str) -> bool {
+    let is_word = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_lowercase());
+    text.rsplit_once('-').is_some_and(|(words, number)| {
+        words.contains('-')
+            && words.split('-').all(is_word)
+            && matches!(number.as_bytes(), [b'1'..=b'9'])
+    })
+}
+
+impl TryFrom<String> for CloudCredential {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        let is_name = |it: &str| {
+            (1..=VAULT_REF_BYTES_MAX).contains(&it.len())
+                && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"/_+=.@-:!".contains(&it))
+        };
+        match (text.as_str(), text.split_once(':')) {
+            ("rds-iam", _) => Ok(Self::RdsIam(None)),
+            ("cloud-sql", _) => Ok(Self::CloudSql),
+            ("azure", _) => Ok(Self::Azure),
+            (_, Some(("rds-iam", region))) if is_aws_region(region) => {
+                Ok(Self::RdsIam(Some(region.to_owned())))
+            }
+            (_, Some(("aws-secret", name))) if is_name(name) => {
+                Ok(Self::AwsSecret(name.to_owned()))
+            }
+            _ => Err(format!(
+                "{text:?} is not a password source; use rds-iam[:REGION], aws-secret:NAME, cloud-sql, azure or vault:PATH"
+            )),
+        }
+    }
+}
+
+impl From<CloudCredential> for String {
+    fn from(credential: CloudCredential) -> String {
+        credential.to_string()
+    }
+}
+
+impl FromStr for CredentialRef {
+    type Err = String;
+
+    /// Parses a reference to a secret store or to a cloud provider.
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.starts_with(SCHEME) || (text.contains('/') && !text.contains(':')) {
+            true => text.parse().map(Self::Vault),
+            false => text.to_owned().try_into().map(Self::Cloud),
+        }
+    }
+}
+
+impl CredentialRef {
+    /// Returns true if its source changes or issues it without a person's help.
+    #[must_use]
+    pub fn is_managed(&self) -> bool {
+        match self {
+            Self::Cloud(_) => true,
+            Self::Vault(reference) => reference.is_static_role(),
+            Self::File(_) | Self::Variable(_) | Self::None => false,
+        }
     }
 }
 

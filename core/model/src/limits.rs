@@ -89,6 +89,17 @@ pub struct Usage {
     pub bits: u64,
 }
 
+/// The limits on a whole session. They are set at login. `None` means no limit.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SessionTerms {
+    /// The longest time without a running or held statement.
+    pub idle_timeout: Option<crate::DurationMs>,
+    /// The longest duration.
+    pub max_session: Option<crate::DurationMs>,
+    /// The texts that the client gets at login.
+    pub notices: Vec<String>,
+}
+
 /// The limits on one statement. If several rules set the same limit, the smallest applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

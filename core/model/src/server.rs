@@ -165,6 +165,15 @@ impl Database {
     pub fn at(&self, server: &ServerAddress) -> Self {
         Self { host: server.host.clone(), port: server.port, ..self.clone() }
     }
+
+    /// Returns true if the entry's user name stands for `role`. A hosted service may route by a suffix, as in `role@server`
+    /// or `role.project`.
+    #[must_use]
+    pub fn logs_in_as(&self, role: &str) -> bool {
+        self.username
+            .strip_prefix(role)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
+    }
 }
 
 #[cfg(test)]

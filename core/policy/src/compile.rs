@@ -14,7 +14,7 @@ use writ_model::{DurationMs, MaskKind, RuleId};
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
 use crate::limits::{LIMITS, RuleLimits, covers, covers_any, missing_byte_budget};
-use crate::{access, columns, holds, tokens};
+use crate::{access, columns, holds, session_terms, tokens};
 
 /// The action that permits seeing a column unmasked.
 pub(crate) const UNMASKED: &str = "Unmasked";
@@ -111,6 +111,7 @@ pub(crate) struct CompiledRule {
     pub(crate) strict: bool,
     pub(crate) redact_record: bool,
     pub(crate) limits: RuleLimits,
+    pub(crate) session: writ_model::limits::SessionTerms,
 }
 
 /// One rule, as a list shows it.
@@ -441,10 +442,10 @@ fn mask(policy: &Policy) -> Result<MaskKind, String> {
 }
 
 fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
-    let known = |key: &str| ANNOTATIONS.contains(&key) || LIMITS.contains(&key);
-    if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known(key)) {
+    let known = [ANNOTATIONS.as_slice(), &LIMITS, &session_terms::ANNOTATIONS].concat();
+    if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known.contains(key)) {
         // A misspelled @audit or @quorum would silently weaken the rule.
-        let all = [ANNOTATIONS.as_slice(), LIMITS.as_slice()].concat().join(", @");
+        let all = known.join(", @");
         return Err(format!("@{unknown} is not known; write one of @{all}"));
     }
     let text = |key: &str| policy.annotation(key).map(str::to_owned);
@@ -460,6 +461,7 @@ fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
     };
     Ok(CompiledRule {
         limits: RuleLimits::of(policy)?,
+        session: session_terms::of_rule(policy)?,
         redact_record,
         reason: text("reason"),
         next_step: text("next_step"),

@@ -35,7 +35,11 @@ impl MembershipEffect {
         }
         let literal = &operand["Value"];
         let name = literal.as_str().or(literal["__entity"]["id"].as_str());
-        name.map_or(Self::UNKNOWN, |name| Self { to_true: name == group, to_false: false })
+        let computed = Self::of(operand, group);
+        Self {
+            to_true: name.is_none_or(|it| it == group),
+            to_false: computed.to_true || computed.to_false,
+        }
     }
 
     /// Returns the effect on an expression in Cedar's JSON format.
@@ -92,6 +96,8 @@ impl Policies {
         let restricts = |rule: &Policy| {
             let MembershipEffect { to_true, to_false } =
                 MembershipEffect::of_rule(rule, group.as_str());
+            // The groups that this rule excludes get more from `pack.people`.
+            let to_false = to_false && rule.annotation("id") != Some("pack.analysts");
             match rule.effect() {
                 Effect::Forbid => to_true,
                 Effect::Permit => {
@@ -99,6 +105,7 @@ impl Policies {
                         || (to_true
                             && LIMITS
                                 .iter()
+                                .chain(&crate::session_terms::ANNOTATIONS)
                                 .chain(&["mask", "audit", "record"])
                                 .any(|it| rule.annotation(it).is_some()))
                 }

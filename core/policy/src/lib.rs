@@ -19,6 +19,7 @@ mod holds;
 mod limits;
 mod masks;
 mod references;
+mod session_terms;
 mod tokens;
 
 pub use changed_files::changed_files;

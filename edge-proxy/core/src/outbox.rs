@@ -178,6 +178,10 @@ pub enum EndReason {
     Revoked,
     /// An operator terminated the session.
     Killed,
+    /// The session reached its `@idle_timeout`.
+    IdleTimeout,
+    /// The session reached its `@max_session`.
+    MaxSession,
     /// The edge is draining or shutting down.
     Drained,
     /// The session's name resolution state could not be read, or its audit record could not be
@@ -196,6 +200,8 @@ impl EndReason {
             Self::Protocol => "protocol",
             Self::Revoked => "revoked",
             Self::Killed => "killed",
+            Self::IdleTimeout => "idle_timeout",
+            Self::MaxSession => "max_session",
             Self::Drained => "drained",
             Self::Unavailable => "unavailable",
         }

@@ -12,7 +12,6 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::serve::ListenerExt;
 use axum::{Json, Router};
 use rmcp::model::{Extensions, JsonObject, Tool};
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
@@ -82,11 +81,8 @@ pub async fn serve(
 ) {
     let changes = Changes::new(Arc::clone(&gateway), directory);
     let tools = Arc::new(Tools::new(gateway, changes, settings.console_url.clone()));
-    let routes = routes(&tools, settings).into_make_service_with_connect_info::<SocketAddr>();
-    // `tap_io` makes the client's address available to handlers.
-    let serving = axum::serve(listener.tap_io(|_| {}), routes).with_graceful_shutdown(stop);
     tokio::select! {
-        _never_fails = serving.into_future() => {}
+        () = listener.serve(routes(&tools, settings), stop) => {}
         () = keep_clean(&tools) => {}
     }
 }

@@ -15,5 +15,5 @@ pub struct ClientTransport {
     /// Allows clients to connect without TLS.
     pub plaintext: bool,
     /// The load balancers that announce their clients' addresses.
-    pub proxies: proxy_protocol::ProxyNetworks,
+    pub proxies: writ_node::client_address::ProxyNetworks,
 }

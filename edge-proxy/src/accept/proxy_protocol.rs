@@ -1,13 +1,13 @@
 //! Reads the header with which a load balancer announces a client's address (PROXY protocol, versions 1 and 2).
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
-use ipnet::IpNet;
 use ppp::{v1, v2};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use writ_model::sqlstate;
+use writ_node::client_address::ProxyNetworks;
 
 use super::acceptor::ClientRefusal;
 
@@ -16,45 +16,29 @@ const LINE_BYTES_MAX: usize = 107;
 /// The longest accepted header of version 2, in bytes. Cloud balancers add about 100 bytes of their own.
 const BINARY_BYTES_MAX: usize = 4_096;
 
-/// The networks whose connections must start with a header. No other peer may send one.
-#[derive(Debug, Clone, Default)]
-pub struct ProxyNetworks(Vec<IpNet>);
-
-impl ProxyNetworks {
-    /// Parses networks in CIDR notation, and single addresses.
-    pub fn parse(texts: &[String]) -> Result<Self, String> {
-        let network = |text: &String| {
-            let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-            parsed.map_err(|_| format!("invalid network `{text}` in proxy_protocol_networks; use a form such as 10.0.1.0/24"))
-        };
-        texts.iter().map(network).collect::<Result<_, _>>().map(Self)
-    }
-
-    /// Consumes the header, if there is one. Returns the client's address, or the refusal for its login.
-    pub(super) async fn client(
-        &self,
-        tcp: &mut TcpStream,
-        peer: SocketAddr,
-    ) -> io::Result<Result<SocketAddr, ClientRefusal>> {
-        let ip = peer.ip().to_canonical();
-        let (reason, hint) = match (
-            read_header(tcp, peer).await?,
-            self.0.iter().any(|it| it.contains(&ip)),
-        ) {
-            (Some(client), true) => return Ok(Ok(client)),
-            (None, false) => return Ok(Ok(peer)),
-            (Some(_), false) => (
-                "may not send a PROXY header",
-                "if it is a load balancer, add it to the edge's proxy_protocol_networks",
-            ),
-            // Clients could forge the header through such a balancer, so the mistake must be noticed.
-            (None, true) => (
-                "must send a PROXY header",
-                "enable the PROXY protocol on the load balancer, or narrow the edge's proxy_protocol_networks",
-            ),
-        };
-        Ok(Err(ClientRefusal::new(sqlstate::AUTHENTICATION, format!("{ip} {reason}"), hint)))
-    }
+/// Consumes the header, if there is one. Returns the client's address, or the refusal for its login.
+///
+/// Connections from `proxies` must start with a header. No other peer may send one.
+pub(super) async fn client(
+    proxies: &ProxyNetworks,
+    tcp: &mut TcpStream,
+    peer: SocketAddr,
+) -> io::Result<Result<SocketAddr, ClientRefusal>> {
+    let ip = peer.ip().to_canonical();
+    let (reason, hint) = match (read_header(tcp, peer).await?, proxies.contains(ip)) {
+        (Some(client), true) => return Ok(Ok(client)),
+        (None, false) => return Ok(Ok(peer)),
+        (Some(_), false) => (
+            "may not send a PROXY header",
+            "if it is a load balancer, add it to the edge's proxy_protocol_networks",
+        ),
+        // Clients could forge the header through such a balancer, so the mistake must be noticed.
+        (None, true) => (
+            "must send a PROXY header",
+            "enable the PROXY protocol on the load balancer, or narrow the edge's proxy_protocol_networks",
+        ),
+    };
+    Ok(Err(ClientRefusal::new(sqlstate::AUTHENTICATION, format!("{ip} {reason}"), hint)))
 }
 
 /// Reads no byte beyond the header. A header without an address, such as that of a health check, stands for `peer`.

@@ -112,6 +112,15 @@ impl ServerCensus {
         Ok(())
     }
 
+    /// Records a last reading before the edge disconnects, so that its silence is not taken for a crash.
+    pub(super) async fn suspend(&mut self, upstream: &mut UpstreamConnection, now: Timestamp) {
+        self.asked = None;
+        // The counter is cumulative, so the next reading covers a failed one.
+        let _ = self.look(upstream, now).await;
+        self.asked = None;
+        end(&self.ports, &self.database, &self.credentials);
+    }
+
     async fn roles(
         &mut self,
         upstream: &mut UpstreamConnection,

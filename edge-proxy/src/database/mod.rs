@@ -1,6 +1,7 @@
 //! Tracks each database's catalog and column classifications, and gets row estimates from its
 //! planner.
 
+mod activity;
 mod catalog_reader;
 mod census;
 pub mod classifier;
@@ -21,6 +22,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use activity::{DatabaseClient, WatchSettings};
 pub(crate) use census::end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
 pub use estimate::{EstimateRequest, estimate, expected_rows};

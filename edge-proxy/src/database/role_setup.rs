@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use writ_model::config::{Database, LimitedLogin};
+use writ_model::config::{CredentialRef, Database, LimitedLogin};
+use writ_model::credential::CloudCredential;
 
 use super::{CONNECT, DatabaseReadError, open};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
@@ -30,11 +31,23 @@ pub async fn apply(
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
     let failed = |error: DatabaseReadError| RoleSetupError::Failed(error.to_string());
-    let entries: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+    // Only the edge gets these tokens, and the cloud provider creates their roles.
+    let is_token = |it: &LimitedLogin| {
+        matches!(
+            it.credential,
+            CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure)
+        )
+    };
+    let entries: Vec<Database> =
+        logins.iter().filter(|it| !is_token(it)).map(|login| admin.with_login(login)).collect();
     let mut sql = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
     for database in &entries {
+        if let CredentialRef::Cloud(CloudCredential::RdsIam(_)) = database.credential {
+            sql.push_str(&format!("GRANT rds_iam TO {};", super::quoted(&database.username)));
+            continue;
+        }
         let password = read_password(ConnectTarget { database, credentials }).await;
         let password = password.map_err(|error| failed(error.into()))?;
         // The server's log must not get the password itself.

@@ -72,6 +72,16 @@ impl TableSamplerHandle {
         let _ = tokio::time::timeout(wait, self.done.wait_for(is_it)).await;
     }
 
+    /// Closes the connection. The next catalog opens it again.
+    pub(super) fn disconnect(&self) {
+        self.catalogs.send_replace(None);
+    }
+
+    /// Returns true if a catalog has been sampled since the task last disconnected.
+    pub(super) fn is_done(&self) -> bool {
+        self.done.borrow().is_some()
+    }
+
     /// Waits until there are new findings. Never returns if the task has ended.
     pub(super) async fn goes_on(&mut self) {
         if self.done.changed().await.is_err() {
@@ -115,7 +125,15 @@ impl TableSamplerTask {
                     Err(_) => return,
                 },
             };
-            let Some(catalog) = self.wanted.borrow_and_update().clone() else { continue };
+            let Some(catalog) = self.wanted.borrow_and_update().clone() else {
+                self.done.send_if_modified(|it| it.take().is_some());
+                if let Some(upstream) = self.connection.take() {
+                    self.findings.lock().note_empty();
+                    upstream.close().await;
+                }
+                continue;
+            };
+            let is_tick = is_tick || self.done.borrow().is_none();
             // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
             let mut looked = self.look(&catalog, is_tick).await;
@@ -148,7 +166,7 @@ impl TableSamplerTask {
         let before = self.findings.lock().looks();
         if is_tick {
             let counts = RowCounts::ask(&mut upstream).await?;
-            self.findings.lock().note_growth(&counts, catalog);
+            self.findings.lock().note_growth(&counts, catalog, self.done.borrow().is_none());
         }
         if self.looked_at_empty.elapsed() >= EMPTY_TABLES_AGAIN {
             self.looked_at_empty = Instant::now();

@@ -16,6 +16,7 @@ use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_node::Clock;
 
+use super::activity::{DatabaseActivity, DatabaseClient, WatchPhase};
 use super::catalog_reader::{locked, read_catalog};
 use super::census::{CensusPorts, ServerCensus};
 use super::ddl_tracker::DdlTracker;
@@ -44,6 +45,8 @@ const FIRST_LOOK_WAIT_MAX: Duration = Duration::from_secs(4);
 const REFRESH_QUEUE_MAX: usize = 1_024;
 /// The timeout of a refresh.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The time that a client waits for an idle database. A paused Aurora cluster can need 30 seconds.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(45);
 
 /// Selects the maximum number of concurrent connections that the edge's login may have.
 const CONNECTIONS_QUERY: &str = "
@@ -59,6 +62,7 @@ struct ServerObservations {
     connections_max: AtomicUsize,
     is_behind_pooler: AtomicBool,
     ddl: Arc<DdlTracker>,
+    activity: DatabaseActivity,
     error: parking_lot::Mutex<Option<String>>,
 }
 
@@ -90,6 +94,7 @@ impl DatabaseWatch {
         classifier: ColumnClassifierFn,
         clock: Clock,
         census: Option<CensusPorts>,
+        idle_after: Option<Duration>,
     ) -> Self {
         let (publish, view) = watch::channel(None);
         let (refreshes, requests) = mpsc::channel(REFRESH_QUEUE_MAX);
@@ -113,7 +118,7 @@ impl DatabaseWatch {
             grants: grants::PrivilegesByLogin::new(),
             observed: Arc::clone(&observed),
         };
-        Self { view, refreshes, observed, task: tokio::spawn(reader.run(requests)) }
+        Self { view, refreshes, observed, task: tokio::spawn(reader.run(requests, idle_after)) }
     }
 
     /// Returns a receiver for the latest view, which is `None` until the database has been read
@@ -121,6 +126,28 @@ impl DatabaseWatch {
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Option<Arc<DatabaseView>>> {
         self.view.clone()
+    }
+
+    /// Counts a client. If the database was idle, the watcher starts to catch up.
+    #[must_use]
+    pub fn client(&self) -> DatabaseClient {
+        self.observed.activity.enter()
+    }
+
+    /// Returns false if the view may be outdated, because the database was idle.
+    pub(super) fn is_watching(&self) -> bool {
+        self.observed.activity.phase() == WatchPhase::Watching
+    }
+
+    /// Waits until the view has all changes from the time in which the database was idle. Returns false on timeout.
+    pub(super) async fn catch_up(&self) -> bool {
+        let _client = self.client();
+        tokio::time::timeout(
+            CATCH_UP_WAIT_MAX,
+            self.observed.activity.reaches(WatchPhase::Watching),
+        )
+        .await
+        .is_ok()
     }
 
     /// Returns the tracker of the DDL that the latest view may lack.
@@ -162,6 +189,7 @@ impl DatabaseWatch {
     /// Returns a view that is at least as new as this call. Calls that arrive during a read share
     /// the next read.
     pub async fn refresh(&self) -> Result<Arc<DatabaseView>, String> {
+        let _client = self.client();
         let (reply, answer) = oneshot::channel();
         let gone = |_| "the database is no longer being watched".to_owned();
         let answer = async {
@@ -203,7 +231,11 @@ struct CatalogReaderTask {
 }
 
 impl CatalogReaderTask {
-    async fn run(mut self, mut requests: mpsc::Receiver<RefreshReplySender>) {
+    async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<RefreshReplySender>,
+        idle_after: Option<Duration>,
+    ) {
         let mut ticks = tokio::time::interval(POLL_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -221,6 +253,7 @@ impl CatalogReaderTask {
             while let Ok(reply) = requests.try_recv() {
                 waiting.push(reply);
             }
+            let is_sampled = self.examination.is_done();
             let answer = self.read().await.map_err(|error| error.to_string());
             if let Some(pause) = answer.as_ref().ok().and_then(|view| longer_pause(&view.catalog)) {
                 ticks.reset_after(pause);
@@ -237,7 +270,29 @@ impl CatalogReaderTask {
                 // Whoever no longer waits does not need the answer.
                 let _ = reply.send(answer.clone());
             }
+            if let Ok(view) = answer
+                && is_sampled
+                && self.observed.activity.caught_up(idle_after)
+            {
+                self.leave_alone().await;
+                // E3: tables may have been filled meanwhile.
+                self.examination.look_into(&view.catalog, Duration::ZERO).await;
+                ticks.reset_immediately();
+            }
         }
+    }
+
+    /// Disconnects from the database until it has a client.
+    async fn leave_alone(&mut self) {
+        tracing::info!(database = %self.database.name, "the database has no clients; disconnecting");
+        self.examination.disconnect();
+        if let Some(mut upstream) = self.connection.take() {
+            if let Some(census) = &mut self.census {
+                census.suspend(&mut upstream, (self.clock)()).await;
+            }
+            upstream.close().await;
+        }
+        self.observed.activity.reaches(WatchPhase::CatchingUp).await;
     }
 
     /// Returns the current view, reloading it if the database has changed.

@@ -31,6 +31,8 @@ pub enum SessionEvent {
     Estimate(Option<u64>),
     /// The dry run with this number is over.
     DryRun(u64, Box<writ_model::approval::impact::DryRunResult>),
+    /// The session may have reached one of its time limits.
+    TimeLimit,
     /// The delay of a rate-limited statement has elapsed.
     Wake,
     /// A cancel request that the session itself sent to the server has finished.

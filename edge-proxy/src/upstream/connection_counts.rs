@@ -55,7 +55,8 @@ impl ConnectionCounter {
                 | ConnectError::Server(_),
             ) => drop(self.opened_max.fetch_sub(1, Ordering::SeqCst)),
             Err(
-                ConnectError::Unreachable { .. }
+                ConnectError::NotAllowed(_)
+                | ConnectError::Unreachable { .. }
                 | ConnectError::Tls { .. }
                 | ConnectError::Protocol(_)
                 | ConnectError::Unsuitable { .. }

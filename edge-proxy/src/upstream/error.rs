@@ -51,6 +51,9 @@ pub enum ConnectError {
         /// The problem with that source.
         reason: String,
     },
+    /// The edge's configuration does not list the credential's source or the server.
+    #[error("the edge may not use this credential for this server; {0}")]
+    NotAllowed(String),
     /// The server rejected the role, or the edge does not trust the server with the password.
     #[error("could not log in to {address} as role {role}: {reason}")]
     AuthenticationRefused {
@@ -98,7 +101,9 @@ impl ConnectError {
     /// Returns true if the database's other servers would fail in the same way.
     pub(crate) fn is_everywhere(&self) -> bool {
         match self {
-            Self::CredentialMissing { .. } | Self::AuthenticationRefused { .. } => true,
+            Self::CredentialMissing { .. }
+            | Self::NotAllowed(_)
+            | Self::AuthenticationRefused { .. } => true,
             // The server is starting or stopping (57P), or out of resources (53).
             Self::Server(error) => {
                 !error.sqlstate.starts_with("57P") && !error.sqlstate.starts_with("53")
@@ -116,7 +121,9 @@ impl ConnectError {
 impl ConnectError {
     /// Returns true if a pooler refused a startup parameter that PostgreSQL itself accepts.
     pub(crate) fn is_from_pooler(&self) -> bool {
-        self.to_string().contains("unsupported startup parameter")
+        ["unsupported startup parameter", "RDS Proxy currently"]
+            .iter()
+            .any(|it| self.to_string().contains(it))
     }
 
     /// Returns true if a different password or certificate might succeed.

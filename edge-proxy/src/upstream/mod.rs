@@ -11,6 +11,7 @@ mod frames;
 pub mod pool;
 mod query;
 mod server_certificate;
+mod startup_options;
 mod stream;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -29,7 +30,7 @@ pub(crate) use connection_counts::name as opened_name;
 pub(crate) use credential::ANYWHERE;
 use credential::UsedCredentials;
 pub(crate) use credential::read_password;
-pub use credential::{ConnectTarget, CredentialSources};
+pub use credential::{ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig};
 pub use error::{ConnectError, QueryError, ServerError};
 use frames::{BackendFrame, FrameIoError, cstr};
 pub use query::{QueryParameters, ResultRow};
@@ -51,9 +52,8 @@ const CANCEL_CODE: i32 = 80_877_102;
 const LOGIN_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of messages that a server may send during login.
 const LOGIN_MESSAGES_MAX: usize = 1_000;
-/// Startup parameters that callers cannot set, because they come from the [`Database`] or would
-/// change the protocol.
-const OWN_PARAMETERS: [&str; 3] = ["user", "database", "replication"];
+/// The most further logins after a rejection, each with a credential that has changed.
+const LOGIN_RETRIES_MAX: u32 = 3;
 /// The setting by which a primary declares itself read-only.
 const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
 
@@ -105,7 +105,7 @@ impl fmt::Debug for UpstreamConnection {
 }
 
 /// Connects to the first suitable server of a database, and logs in with the database's credential.
-/// If the server rejects the credential, it is reread once, so that it can be rotated without
+/// If the server rejects the credential, it is reread, so that it can be rotated without
 /// notifying the edge.
 ///
 /// `startup` holds additional startup parameters. `user`, `database` and `replication` are ignored.
@@ -116,12 +116,18 @@ pub async fn connect(
 ) -> Result<UpstreamConnection, ConnectError> {
     let target = target.into();
     let mut used = UsedCredentials::default();
-    match connect_to_any(target, startup, limits, &mut used).await {
-        Err(error) if error.is_credential_wrong() && used.is_outdated(target).await => {
-            tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
-            connect_to_any(target, startup, limits, &mut UsedCredentials::default()).await
+    let mut retries = 0..LOGIN_RETRIES_MAX;
+    loop {
+        match connect_to_any(target, startup, limits, &mut used).await {
+            Err(error)
+                if error.is_credential_wrong()
+                    && retries.next().is_some()
+                    && used.renew(target).await =>
+            {
+                tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
+            }
+            done => return done,
         }
-        done => done,
     }
 }
 
@@ -186,15 +192,23 @@ async fn open_if_suitable(
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = &target.database.at(server);
     let target = ConnectTarget { database, ..target };
-    let work = async {
-        let stream = stream::open(target, Some(&mut *used)).await?;
-        let count = target.credentials.opened.at(&opened_name(server, &database.dbname));
-        count.begin();
-        let login = log_in(target, server, startup, stream, used).await;
-        count.end(&login);
-        login
+    let upstream = match used.prepare(target).await? {
+        None => open(target, server, startup, wait, used).await?,
+        // With alternating users, the second is a member of the first. Acting as the first gives all new objects one owner.
+        Some(username) => {
+            let as_first = [&[("role".to_owned(), database.username.clone())], startup].concat();
+            let target =
+                ConnectTarget { database: &Database { username, ..database.clone() }, ..target };
+            match open(target, server, &as_first, wait, used).await {
+                Err(ConnectError::Server(it))
+                    if ["42501", "22023"].contains(&it.sqlstate.as_str()) =>
+                {
+                    open(target, server, startup, wait, used).await?
+                }
+                opened => opened?,
+            }
+        }
     };
-    let upstream = within(database, wait, work).await?;
     // Even a single server must match `target_session_attrs`, if that is set.
     if !attrs.fits(&upstream.parameters) {
         let unsuitable = ConnectError::Unsuitable { address: server.to_string(), wanted: attrs };
@@ -202,6 +216,24 @@ async fn open_if_suitable(
         return Err(unsuitable);
     }
     Ok(upstream)
+}
+
+async fn open(
+    target: ConnectTarget<'_>,
+    server: &ServerAddress,
+    startup: &[(String, String)],
+    wait: Duration,
+    used: &mut UsedCredentials,
+) -> Result<UpstreamConnection, ConnectError> {
+    let work = async {
+        let stream = stream::open(target, Some(&mut *used)).await?;
+        let count = target.credentials.opened.at(&opened_name(server, &target.database.dbname));
+        count.begin();
+        let login = log_in(target, server, startup, stream, used).await;
+        count.end(&login);
+        login
+    };
+    within(target.database, wait, work).await
 }
 
 /// Sends a CancelRequest for the backend with this key.
@@ -317,8 +349,8 @@ fn startup_message(
     startup: &[(String, String)],
 ) -> Result<BytesMut, ConnectError> {
     let own = [("user", &database.username), ("database", &database.dbname)];
-    let more = startup.iter().map(|(name, value)| (name.as_str(), value));
-    let more = more.filter(|(name, _)| !OWN_PARAMETERS.contains(name));
+    let more = startup_options::parameters(startup);
+    let more = more.iter().map(|(name, value)| (*name, value));
     let mut message = BytesMut::new();
     message.put_i32(0);
     message.put_i32(PROTOCOL_VERSION);

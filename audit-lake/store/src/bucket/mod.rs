@@ -88,6 +88,8 @@ impl Bucket {
         check_endpoint(&builder).map_err(|reason| wrong(reason.to_owned()))?;
         let store = builder
             .with_bucket_name(name)
+            // Amazon S3 requires a checksum under Object Lock.
+            .with_checksum_algorithm(object_store::aws::Checksum::SHA256)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() })
             .build()

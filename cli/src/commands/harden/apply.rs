@@ -5,7 +5,9 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use writ_edge_proxy::database::role_setup::{self, RoleSetupError};
-use writ_edge_proxy::upstream::{ConnectionCounters, CredentialSources, VaultClient, VaultConfig};
+use writ_edge_proxy::upstream::{
+    CredentialAllowList, CredentialSources, CredentialsConfig, VaultConfig,
+};
 use writ_model::config::{CredentialRef, Database, LimitedLogin};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -19,16 +21,14 @@ use crate::output::{note, whole_rows};
 use crate::settings::{ClientSettings, secret_file};
 use crate::setup::layout;
 
-/// Returns a client for the Vault that the `vault` command is logged in to.
-fn vault() -> Result<Option<VaultClient>> {
-    let Ok(address) = std::env::var("VAULT_ADDR") else { return Ok(None) };
-    let config = VaultConfig {
-        address,
+/// Returns the settings of the Vault that the `vault` command is logged in to.
+fn vault() -> Option<VaultConfig> {
+    Some(VaultConfig {
+        address: std::env::var("VAULT_ADDR").ok()?,
         token_file: std::env::home_dir().unwrap_or_default().join(".vault-token"),
         ca_file: std::env::var_os("VAULT_CACERT").map(PathBuf::from),
         namespace: std::env::var("VAULT_NAMESPACE").ok(),
-    };
-    VaultClient::new(config).map(Some).map_err(Failure::usage)
+    })
 }
 
 /// Creates a password file unless it exists. It gets the directory's owner, so that the edge can read it.
@@ -142,8 +142,9 @@ async fn create_roles(
     });
     let connecting =
         administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
-    let credentials =
-        CredentialSources { dir, vault: vault()?, opened: ConnectionCounters::default() };
+    let allowed = CredentialAllowList::for_operator(&connecting).map_err(Failure::usage)?;
+    let credentials = CredentialSources::new(CredentialsConfig { dir, vault: vault(), allowed })
+        .map_err(Failure::usage)?;
     role_setup::apply(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
         RoleSetupError::NotPermitted(said) => Failure::no(format!(
             "{} may not set up the roles: {said}. Name a role that may create roles and owns the tables: \

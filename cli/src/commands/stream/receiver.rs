@@ -101,7 +101,7 @@ impl SiemReceiver {
         }
         let tls = tls(stream)?;
         let http =
-            http_client::builder(url.as_str(), None, ProxyUse::Never).map_err(Failure::no)?;
+            http_client::builder(url.as_str(), None, ProxyUse::ForHttps).map_err(Failure::no)?;
         // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
         let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
         Ok(Self {

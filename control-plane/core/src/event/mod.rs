@@ -37,7 +37,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 16;
+pub const LEVEL: u32 = 17;
+/// The level that added database credentials from cloud providers and from Vault's static roles.
+const CREDENTIAL_LEVEL: u32 = 17;
 /// The level that added open groups, changes that take effect on approval, `verify-ca` and login parameters.
 pub(crate) const GATE_LEVEL: u32 = 16;
 /// The level that made the two-administrator rule a stored setting.

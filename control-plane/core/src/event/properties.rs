@@ -1,11 +1,11 @@
 //! The properties of each kind of event: its effect on edges, its log level and its name.
 
 use writ_model::ApprovalId;
-use writ_model::config::UpstreamTls;
+use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
 use super::{
-    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, GATE_LEVEL,
-    IMPACT_LEVEL, MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, DEPLOYMENT_LEVEL, Event,
+    GATE_LEVEL, IMPACT_LEVEL, MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
 };
 use crate::federation::trust::Trust;
 use crate::notifications::message::NotificationKind;
@@ -140,6 +140,9 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::DatabaseSet { database, .. } if has_newer_credential(database) => {
+                CREDENTIAL_LEVEL
+            }
             Self::DatabaseSet { database, .. } if database.tls == UpstreamTls::VerifyCa => {
                 GATE_LEVEL
             }
@@ -317,4 +320,13 @@ fn request_level(request: &crate::ApprovalRequest) -> u32 {
         (request.ahead.is_some(), 1),
     ];
     levels.into_iter().find_map(|(is_used, level)| is_used.then_some(level)).unwrap_or(0)
+}
+
+/// Returns true if a node below [`CREDENTIAL_LEVEL`] cannot parse one of the credentials.
+fn has_newer_credential(database: &Database) -> bool {
+    let limited = database.restricted.iter().chain(&database.writer).map(|it| &it.credential);
+    limited.chain([&database.credential]).any(|it| match it {
+        CredentialRef::Vault(reference) => reference.path().split('/').nth(1) != Some("data"),
+        other => other.is_managed(),
+    })
 }

@@ -62,7 +62,20 @@ impl ClaimedGroup {
         };
         let (ids, names) = (texts(&["value", "id"]), texts(&["name", "display", "displayName"]));
         let names = if names.is_empty() { ids.clone() } else { names };
+        let ids = if ids.is_empty() { names.clone() } else { ids };
         (!names.is_empty()).then_some(Self { ids, names })
+    }
+
+    /// Returns true if a mapping that refers to a name probably means an ID: it is this group's ID, or this group has it as a
+    /// name in the form of its own ID.
+    fn takes_for_id(&self, value: &str) -> bool {
+        let is_number = |it: &str| it.bytes().all(|it| it.is_ascii_digit());
+        let is_code =
+            |it: &str| it.len() == value.len() && it.contains(|it: char| it.is_ascii_digit());
+        let is_alike =
+            |id: &String| (is_number(id) && is_number(value)) || (is_code(id) && is_code(value));
+        let [is_id, is_name] = [&self.ids, &self.names].map(|all| all.iter().any(|it| it == value));
+        mapped_id(value).is_none() && is_id != is_name && (is_id || self.ids.iter().any(is_alike))
     }
 
     /// C6: a mapping refers to an ID or to a name, because a group's owner could rename it to the ID of another group.
@@ -280,11 +293,10 @@ impl IdentityProvider {
         let applies = |mapping: &&GroupMapping| {
             groups.iter().any(|it| it.is_mapped_by(&mapping.provider_group))
         };
-        let mut unmatched =
-            self.mappings.iter().filter(|it| !applies(it)).map(|it| &it.provider_group);
-        if let Some(id) = unmatched.find(|value| groups.iter().any(|it| it.ids.contains(value))) {
+        let mut mapped = self.mappings.iter().map(|it| &it.provider_group);
+        if let Some(id) = mapped.find(|value| groups.iter().any(|it| it.takes_for_id(value))) {
             return Err(Refusal::Login(format!(
-                "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID; an administrator can map \"id:{id}\" instead"
+                "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{id}\" instead"
             )));
         }
         Ok(self.mappings.iter().filter(applies).cloned().collect())

@@ -82,7 +82,7 @@ impl ControlState {
         };
         let mut withheld = self.withheld_mappings(id).into_iter().map(|it| it.group);
         let Some(group) = withheld.find(|it| {
-            !ALWAYS_GUARDED.contains(&it.as_str()) && (selects_role(it) || policy_restricts(it))
+            (!ALWAYS_GUARDED.contains(&it.as_str()) && selects_role(it)) || policy_restricts(it)
         }) else {
             return Ok(());
         };

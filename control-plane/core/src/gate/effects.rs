@@ -176,10 +176,7 @@ pub(super) fn of(state: &ControlState, at: Timestamp, event: &Event) -> Option<E
             format!("remove the node {name}"),
             state.nodes.get(name).map(|it| it.key),
         ),
-        Event::EdgeResumed { name } => Effect::phrase(
-            format!("let the edge {name} accept sessions again"),
-            state.nodes.get(name).map(|it| it.key),
-        ),
+        Event::EdgeResumed { name } => resumes(state, name),
         Event::ApprovalRevoked { id, .. } => Effect::phrase(format!("revoke {id}"), ()),
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
             Effect::phrase("turn off the two-administrator rule".to_owned(), ())
@@ -278,6 +275,14 @@ fn enables(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effect {
         object: id.to_string(),
         old,
         new,
+    }
+}
+
+fn resumes(state: &ControlState, name: &writ_model::EdgeId) -> Effect {
+    let drain = state.nodes.get(name).and_then(|it| it.drain.as_ref());
+    Effect {
+        action: format!("let the edge {name} accept sessions again"),
+        ..Effect::of_object(format!("drain of {name}"), drain, None)
     }
 }
 

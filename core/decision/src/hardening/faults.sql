@@ -7,6 +7,12 @@ UNION ALL
 SELECT 'member', pg_catalog.pg_get_userbyid(m.roleid)::pg_catalog.text
 FROM pg_catalog.pg_auth_members AS m JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) m.member
 WHERE pg_catalog.pg_get_userbyid(m.roleid) OPERATOR(pg_catalog.<>) 'pg_read_all_stats'::pg_catalog.name
+  -- These roles select a cloud provider's login method. They are harmless while they have no privilege and no role.
+  AND NOT EXISTS (SELECT FROM pg_catalog.pg_roles AS g WHERE g.oid OPERATOR(pg_catalog.=) m.roleid
+    AND g.rolname OPERATOR(pg_catalog.=) ANY ('{rds_iam,cloudsqliamserviceaccount,cloudsqliamuser}'::pg_catalog.name[])
+    AND NOT (g.rolsuper OR g.rolcreaterole OR g.rolcreatedb OR g.rolreplication OR g.rolbypassrls)
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_auth_members AS above WHERE above.member OPERATOR(pg_catalog.=) g.oid)
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_shdepend AS d WHERE d.refobjid OPERATOR(pg_catalog.=) g.oid))
 UNION ALL
 SELECT 'owner', c.relname::pg_catalog.text
 FROM pg_catalog.pg_class AS c JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) c.relowner

@@ -34,6 +34,7 @@ const VERSION_TABLES: &[&str] = &[
 
 /// The guarded statements that a deployment may run without a further approval.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DeploymentAllowance {
     /// The tables and columns that it may drop or truncate, as `[SCHEMA.]TABLE[.COLUMN]`. A part may be `*`.
     pub may_drop: Vec<String>,

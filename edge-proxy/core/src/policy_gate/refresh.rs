@@ -28,6 +28,15 @@ fn configured_overrides(
 }
 
 impl PolicyGate {
+    /// Returns the limits and the notices of a session that starts now.
+    #[must_use]
+    pub fn session_terms(&self) -> writ_model::limits::SessionTerms {
+        let usage = self.ledger.account(&self.key.principal, self.now).last_hour(self.now);
+        self.state
+            .policies
+            .session_terms(&self.state.subject(&self.actor), &self.key.context(self.now, usage))
+    }
+
     /// See [`crate::Gate::refresh`].
     #[inline]
     pub(super) fn take_newest(&mut self, now: Timestamp) -> Result<(), String> {

@@ -55,18 +55,11 @@ pub(super) fn acts_as(
         (Some(role), _) if role != database_role => {
             Err(not_acting(database.name.as_str(), "the server reports a different role"))
         }
-        // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
-        (_, Some(login)) if !is_login_of(&login.username, database_role) => Err(cannot_log_in(
-            served,
-            gate.login(),
-            &format!("the session has role {database_role}"),
-        )),
+        (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => Err(
+            cannot_log_in(served, gate.login(), &format!("the session has role {database_role}")),
+        ),
         _ => Ok(()),
     }
-}
-
-fn is_login_of(username: &str, role: &str) -> bool {
-    username.strip_prefix(role).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
 }
 
 fn cannot_log_in(served: &DatabaseHandle, login: LoginKind, reason: &str) -> ClientRefusal {
@@ -213,6 +206,18 @@ pub(crate) async fn connect(
             other => failed(other.to_string()),
         })?;
     if login != LoginKind::Main {
+        // E9: the edge checks the privileges of the configured role only.
+        if let Some((_, user)) = upstream.parameters.iter().find(|(name, user)| {
+            name == "session_authorization" && !target.database.logs_in_as(user)
+        }) {
+            return Err(cannot_log_in(
+                served,
+                login,
+                &format!(
+                    "its secret names the user {user}; only the main login can have alternating users"
+                ),
+            ));
+        }
         let faults = upstream.query(&faults_query()).await.map_err(|e| failed(e.to_string()))?;
         if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
             let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());

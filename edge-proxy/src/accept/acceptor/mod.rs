@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -17,7 +16,7 @@ use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
 use writ_edge_core::auth::scram;
 use writ_edge_core::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
-use writ_edge_core::wire::write::{DiagnosticMessage, framed};
+use writ_edge_core::wire::write::DiagnosticMessage;
 use writ_edge_core::{Session, SessionNames};
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
@@ -35,7 +34,7 @@ use crate::session::mailbox::{EventReceiver, EventSender, mailbox};
 use crate::session::main_login::MainLoginLink;
 use crate::session::registry::{SessionHandle, SessionRegistration, SessionRegistry};
 use crate::session::task::{
-    SessionServices, SessionSummary, SessionTask, SessionTaskParts, UpstreamLink,
+    SessionServices, SessionSummary, SessionTask, SessionTaskParts, UpstreamLink, time_limits,
 };
 use crate::takeover::cancel_router::{CancelRequestOutcome, CancelRouter};
 use crate::telemetry::{LoginTrace, LoginTraceStep};
@@ -43,9 +42,11 @@ use crate::upstream::pool::ServerGreeting;
 
 mod backend;
 mod delegation;
+mod greeting;
 
 pub(crate) use backend::{connect, no_connection};
 pub(crate) use delegation::{ClientOrigin, connecting_client};
+pub(crate) use greeting::{client_encoding, put_parameter};
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
@@ -108,6 +109,9 @@ impl ClientRefusal {
     }
 }
 
+/// Counts a session for the edge and for its database.
+type SessionGuards = (OwnedSemaphorePermit, crate::database::DatabaseClient);
+
 /// A client that is authenticated and allowed to use its database.
 struct AdmittedClient {
     gate: PolicyGate,
@@ -116,7 +120,7 @@ struct AdmittedClient {
     main_login: Option<Box<MainLoginLink>>,
     greeting: ServerGreeting,
     profile: SessionProfile,
-    room: OwnedSemaphorePermit,
+    room: SessionGuards,
     proven: Arc<VerifiedIdentity>,
     seat: SessionSlot,
 }
@@ -136,7 +140,7 @@ struct EstablishedSession {
     at: Timestamp,
     place: SessionRegistration,
     /// Guards that last as long as the session.
-    room: (OwnedSemaphorePermit, SessionSlot, Option<AbortOnDropHandle<()>>),
+    room: (SessionGuards, SessionSlot, Option<AbortOnDropHandle<()>>),
 }
 
 impl ClientAcceptor {
@@ -155,7 +159,8 @@ impl ClientAcceptor {
         };
         let ((acceptor, bound_to), proxies) = (self.handshake(), &self.transport.proxies);
         let opening = Box::pin(async move {
-            let client = proxies.client(&mut tcp, address).await?.map_err(Box::new);
+            let client =
+                super::proxy_protocol::client(proxies, &mut tcp, address).await?.map_err(Box::new);
             open(tcp, &acceptor).await.map(|outcome| (outcome, client))
         });
         let opening = tokio::time::timeout(self.limits.login_timeout(), opening).await;
@@ -245,19 +250,8 @@ impl ClientAcceptor {
         origin: Box<ClientOrigin>,
         mut login: LoginTrace,
     ) -> Option<EstablishedSession> {
-        let admitted = self.admit(&mut stream, &startup, &origin, &mut login).await;
-        let entered = admitted.and_then(|admitted| {
-            let entered = self.enter(&admitted, startup.cancel_key_bytes())?;
-            Ok((admitted, entered))
-        });
-        let (admitted, entered) = match entered {
-            Ok(entered) => entered,
-            Err(refused) => {
-                login.refused(refused.code, origin.is_tls);
-                self.turn_away(&mut stream, &startup, origin.address, refused).await;
-                return None;
-            }
-        };
+        let (admitted, entered) =
+            self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
         let AdmittedClient {
             gate,
             served,
@@ -270,7 +264,9 @@ impl ClientAcceptor {
             seat,
         } = admitted;
         let RegisteredSession { place, key, at, events } = entered;
-        let greeting = greeting(&greeted.parameters, place.process_id, &key);
+        let terms = gate.session_terms();
+        let greeting =
+            greeting::greeting(&greeted.parameters, place.process_id, &key, &terms.notices);
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
@@ -304,8 +300,28 @@ impl ClientAcceptor {
             events,
             buffers,
         };
-        let connection = SessionTask::new(parts, Arc::clone(&self.shared));
+        let mut connection = SessionTask::new(parts, Arc::clone(&self.shared));
+        time_limits::start(&mut connection, &terms, at);
         Some(EstablishedSession { connection, session, at, place, room: (room, seat, ending) })
+    }
+
+    /// Admits the client and registers its session, or tells the client why not.
+    async fn admit_or_refuse(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        origin: &ClientOrigin,
+        login: &mut LoginTrace,
+    ) -> Option<(AdmittedClient, RegisteredSession)> {
+        let admitted = self.admit(stream, startup, origin, login).await;
+        match admitted.and_then(|it| Ok((self.enter(&it, startup.cancel_key_bytes())?, it))) {
+            Ok((entered, admitted)) => Some((admitted, entered)),
+            Err(refused) => {
+                login.refused(refused.code, origin.is_tls);
+                self.turn_away(stream, startup, origin.address, refused).await;
+                None
+            }
+        }
     }
 
     fn count_login(&self, login: &LoginTrace) {
@@ -405,7 +421,7 @@ impl ClientAcceptor {
         let principal = proven.principal().clone();
         let delegation = self.recorded_delegation(&proven, origin.channel)?;
         let (seat, served) = self.seat(&delegation::limited_as(&proven), startup).await?;
-        let asked = ClientParameters::read(startup)?;
+        let (room, asked) = ((room, served.watch().client()), ClientParameters::read(startup)?);
         let application = asked.application_name();
         let facts = (&principal, proven.authentication(), proven.delegation());
         let client = connecting_client(facts, (origin.address, origin.channel), &application);
@@ -531,35 +547,4 @@ pub(crate) fn no_configuration() -> ClientRefusal {
         "this edge has no configuration yet: it has not reached its control plane",
         "try again in a moment; an operator can check the edge with `writ edges list`",
     )
-}
-
-/// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
-pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
-    let told = parameters.iter().find(|(name, _)| name == "client_encoding");
-    told.map_or("UTF8", |(_, value)| value.as_str())
-}
-
-/// Appends a ParameterStatus message to `out`.
-pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
-    framed(b'S', out, |out| {
-        for text in [name, value] {
-            out.put_slice(text.as_bytes());
-            out.put_u8(0);
-        }
-    });
-}
-
-/// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
-fn greeting(parameters: &[(String, String)], process_id: i32, key: &Secret<Vec<u8>>) -> BytesMut {
-    let mut out = BytesMut::new();
-    framed(b'R', &mut out, |out| out.put_i32(0));
-    for (name, value) in parameters {
-        put_parameter(name, value, &mut out);
-    }
-    framed(b'K', &mut out, |out| {
-        out.put_i32(process_id);
-        out.put_slice(key.expose());
-    });
-    framed(b'Z', &mut out, |out| out.put_u8(b'I'));
-    out
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use writ_edge_core::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
-use writ_edge_core::auth::login_throttle::{LoginFailureKind, LoginThrottle, LoginVerdict};
+use writ_edge_core::auth::login_throttle::{LoginFailureKind, LoginThrottle, LoginVerdict, WAIT};
 use writ_edge_core::auth::scram::{
     ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
 };
@@ -202,37 +202,45 @@ impl AuthExchange<'_> {
     }
 
     /// Verifies a token. Every login with a token goes through this function.
-    fn verified(&self, token: &Secret<String>) -> Result<VerifiedToken, TokenError> {
-        let config = (self.newest)().ok_or(TokenError::Signature)?;
-        let verified = self.by.verify_token(&config, token.expose());
+    async fn verified(
+        &self,
+        token: &Secret<String>,
+    ) -> Result<Result<VerifiedToken, TokenError>, ClientRefusal> {
+        let verified = self.by.verify_token(&*self.config()?, token.expose());
         // A correctly signed token is not a guess, so its other errors do not count as failures.
         if let Err(TokenError::Malformed | TokenError::Signature) = verified {
+            self.heard(LoginFailureKind::Token).await?;
             self.failed(LoginFailureKind::Token);
         }
-        verified
+        Ok(verified)
     }
 
-    /// Applies login throttling, which may delay or refuse the attempt. Call it right before
-    /// verifying a credential, so that few concurrent attempts are verified before the first
-    /// failures are counted.
-    async fn heard(&self) -> Result<(), ClientRefusal> {
-        let now = (self.by.clock)();
-        let verdict = self.by.attempts.lock().verdict(self.user, self.address, now);
-        match verdict {
-            LoginVerdict::Go => Ok(()),
-            LoginVerdict::Wait(wait) => {
-                tokio::time::sleep(Duration::from_millis(wait.0)).await;
-                Ok(())
-            }
-            LoginVerdict::Refuse(left) => {
-                self.by.metrics.logins_limited.add(1);
-                Err(ClientRefusal::new(
-                    sqlstate::AUTHENTICATION,
-                    "too many logins failed from this address",
-                    format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
-                ))
-            }
+    /// Applies login throttling, which may delay or refuse the attempt.
+    ///
+    /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
+    /// counted. A token cannot be guessed, so call it only for an invalid one.
+    async fn heard(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
+        let verdict =
+            || self.by.attempts.lock().verdict(self.user, self.address, (self.by.clock)());
+        let is_token = kind == LoginFailureKind::Token;
+        if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
+        {
+            tokio::time::sleep(Duration::from_millis(WAIT.0)).await;
         }
+        // Concurrent attempts may have reached the name's limit during the wait.
+        let left = match verdict() {
+            LoginVerdict::Refuse(left) => left,
+            LoginVerdict::RefuseIfWrong(left) if is_token => left,
+            LoginVerdict::Go | LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_) => {
+                return Ok(());
+            }
+        };
+        self.by.metrics.logins_limited.add(1);
+        Err(ClientRefusal::new(
+            sqlstate::AUTHENTICATION,
+            "too many logins failed from this address",
+            format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
+        ))
     }
 
     fn failed(&self, what: LoginFailureKind) {
@@ -253,8 +261,7 @@ impl AuthExchange<'_> {
                 "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into PGPASSWORD",
             ));
         };
-        self.heard().await?;
-        let token = self.verified(&token).map_err(|e| {
+        let token = self.verified(&token).await?.map_err(|e| {
             if let TokenError::Actor(error) = e {
                 return may_not_act(error);
             }
@@ -312,7 +319,7 @@ impl AuthExchange<'_> {
         let (exchange, challenge) = exchange.first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
         let last = self.response().await?;
-        self.heard().await?;
+        self.heard(LoginFailureKind::Password).await?;
         let proven = exchange.last(&self.verifier()?, self.user, last.expose());
         let proven = proven.map_err(|refused| {
             if refused.code == sqlstate::BAD_PASSWORD {
@@ -329,8 +336,7 @@ impl AuthExchange<'_> {
     async fn bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
         let token = oauthbearer::first(first)?;
         if let Some(token) = token {
-            self.heard().await?;
-            let verified = self.verified(&token).ok();
+            let verified = self.verified(&token).await?.ok();
             if let Some(token) = verified.filter(|token| self.is_called(token.principal())) {
                 return Ok(token);
             }

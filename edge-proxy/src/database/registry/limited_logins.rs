@@ -44,7 +44,9 @@ impl LimitedLogins {
 /// Updates the roles' privileges whenever the database's state changes, until the database is removed.
 pub(super) async fn keep_grants(served: Weak<DatabaseHandle>, changed: Arc<Notify>) {
     while let Some(one) = served.upgrade().filter(|it| !it.roles.entries.is_empty()) {
-        one.update_grants().await;
+        if one.watch.is_watching() {
+            one.update_grants().await;
+        }
         drop(one);
         let _ = tokio::time::timeout(RETRY_EVERY, changed.notified()).await;
     }

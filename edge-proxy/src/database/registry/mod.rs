@@ -83,7 +83,7 @@ pub struct DatabaseRegistry {
     background: Handle,
     clock: Clock,
     dir: OnceLock<PathBuf>,
-    census: OnceLock<CensusPorts>,
+    census: OnceLock<(CensusPorts, super::WatchSettings)>,
 }
 
 /// A database that this edge serves, with its catalog watcher, decision state and connection pool.
@@ -157,10 +157,10 @@ impl DatabaseRegistry {
         let _ = self.dir.set(dir.to_owned());
     }
 
-    /// Enables recording of the servers' own session counts. Call this before the first
+    /// Enables recording of the servers' own session counts, and sets when they are read. Call this before the first
     /// configuration is applied.
-    pub fn count_for(&self, census: CensusPorts) {
-        let _ = self.census.set(census);
+    pub fn count_for(&self, census: CensusPorts, settings: super::WatchSettings) {
+        let _ = self.census.set((census, settings));
     }
 
     /// Stops serving all databases, and records the end of their session census.
@@ -168,7 +168,7 @@ impl DatabaseRegistry {
         let served = std::mem::take(&mut *self.served.lock());
         let databases: Vec<Database> = served.values().map(|one| one.database.clone()).collect();
         drop(served);
-        let Some(ports) = self.census.get() else { return };
+        let Some((ports, _)) = self.census.get() else { return };
         databases.iter().for_each(|database| end_census(ports, database, &self.credentials));
     }
 
@@ -222,7 +222,8 @@ impl DatabaseRegistry {
             Arc::clone(&self.credentials),
             Arc::clone(&self.classify),
             Arc::clone(&self.clock),
-            self.census.get().cloned(),
+            self.census.get().map(|it| it.0.clone()),
+            self.census.get().and_then(|it| it.1.idle_after(&name)),
         );
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new).inspect(|pool| pool.close_idle_connections(IDLE_MAX)),
@@ -510,8 +511,14 @@ impl DatabaseHandle {
     /// Waits until the first state is built. Returns false on timeout, or if the database is behind
     /// a pooler.
     pub async fn wait_ready(&self) -> bool {
-        if self.watch.is_behind_pooler() {
+        let was_idle = !self.watch.is_watching();
+        if self.watch.is_behind_pooler() || !self.watch.catch_up().await {
             return false;
+        }
+        // The task that does this may not have seen the new view yet.
+        self.rebuild();
+        if was_idle {
+            self.update_grants().await;
         }
         let mut ready = self.ready.subscribe();
         let waited = tokio::time::timeout(CATALOG_WAIT, ready.wait_for(|ready| *ready)).await;

@@ -270,7 +270,8 @@ impl DatabaseFindings {
 
     /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
     /// to be sampled again.
-    pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog) {
+    /// Unless the edge `was_away`, only a few at a time.
+    pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog, was_away: bool) {
         self.inherit(catalog);
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
             SampleOutcome::Busy
@@ -284,7 +285,12 @@ impl DatabaseFindings {
         // The oldest samples come first, so that every table gets its turn.
         let mut outgrown: Vec<_> = outgrown.map(|(oid, it)| (it.look.at(), *oid)).collect();
         outgrown.sort_unstable();
-        self.outgrown.extend(outgrown.into_iter().take(OUTGROWN_MAX).map(|(_, oid)| oid));
+        self.outgrown.extend(
+            outgrown
+                .into_iter()
+                .take(if was_away { usize::MAX } else { OUTGROWN_MAX })
+                .map(|(_, oid)| oid),
+        );
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.

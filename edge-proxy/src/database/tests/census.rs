@@ -47,8 +47,12 @@ fn roles(written: &Mutex<Written>) -> Vec<ServerRoles> {
 #[tokio::test]
 async fn a_server_counts_one_more_than_was_opened() {
     let server = Postgres::start();
-    let opened = ConnectionCounters::default();
-    let credentials = Arc::new(CredentialSources { dir: "/".into(), vault: None, opened });
+    let config = crate::upstream::CredentialsConfig {
+        dir: "/".into(),
+        vault: None,
+        allowed: Default::default(),
+    };
+    let credentials = Arc::new(CredentialSources::new(config).expect("valid"));
     let database = server.database();
     let target = || ConnectTarget { database: &database, credentials: &credentials };
     let written = Arc::new(Mutex::new(Written { refuses: true, bodies: Vec::new() }));

@@ -164,7 +164,7 @@ fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
 }
 
 fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
-    DatabaseWatch::start(database, Arc::clone(&ANYWHERE), classifier, Arc::new(now), None)
+    DatabaseWatch::start(database, Arc::clone(&ANYWHERE), classifier, Arc::new(now), None, None)
 }
 
 fn now() -> Timestamp {

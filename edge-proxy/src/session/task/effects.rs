@@ -8,6 +8,7 @@ use writ_edge_core::wire::write::DiagnosticMessage;
 use writ_edge_core::{Effect, EndReason, StepContext, closing};
 use writ_model::{Timestamp, sqlstate};
 
+use super::time_limits;
 use super::{PooledLink, SessionTask, UpstreamLink};
 use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
@@ -88,6 +89,7 @@ impl SessionTask {
             SessionEvent::DryRun(number, result) => {
                 self.session.on_dry_run(number, *result, &mut cx)
             }
+            SessionEvent::TimeLimit => time_limits::check(self, now),
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),

@@ -35,6 +35,7 @@ use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
 
 pub(crate) mod effects;
+pub(crate) mod time_limits;
 
 /// Timeout for writing the final bytes to the client or the server.
 const FAREWELL: Duration = Duration::from_secs(5);
@@ -167,6 +168,7 @@ pub(crate) struct SessionTask {
     killed: Option<Arc<TerminationNotice>>,
     /// Held while a transaction of this session that ran DDL is ending.
     redefining: Option<DdlGuard>,
+    timer: Option<Box<time_limits::SessionTimer>>,
 }
 
 /// The summary of a finished session.
@@ -213,6 +215,7 @@ impl SessionTask {
             end: None,
             killed: None,
             redefining: None,
+            timer: None,
         })
     }
 
@@ -336,6 +339,7 @@ impl SessionTask {
             if idle || self.end.is_some() {
                 break;
             }
+            self.timer.iter_mut().for_each(|it| it.active_at = now);
         }
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.keeps_answer() && self.session.ended().is_none();

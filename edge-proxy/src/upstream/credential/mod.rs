@@ -1,26 +1,49 @@
 //! Reads the edge's database credentials from the source that a database's `credential` names, and
 //! rereads them if the server rejects them.
 
+mod access_tokens;
+mod allow_list;
+mod aws;
+pub(super) mod store;
+
 use std::io;
 use std::path::{Component, PathBuf};
 #[cfg(test)]
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt;
 use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
+use writ_model::credential::CloudCredential;
 
+pub use self::allow_list::CredentialAllowList;
+use self::store::{SecretCache, StoredLogin};
 use super::connection_counts::ConnectionCounters;
 use super::error::ConnectError;
-use super::vault::VaultClient;
+use super::vault::{VaultClient, VaultConfig};
 
 /// The required prefix of environment variables that hold database passwords. Other variables must
 /// never be sent to a server.
 const VARIABLE_PREFIX: &str = "WRIT_CREDENTIAL_";
+/// The pauses before a rejected password is read again. A rotation changes the database before the store.
+const ROTATION_PAUSES_MS: [u64; 4] = [0, 100, 400, 1_000];
+
+/// The settings of [`CredentialSources`].
+#[derive(Debug, Clone)]
+pub struct CredentialsConfig {
+    /// Base directory of password files.
+    pub dir: PathBuf,
+    /// The Vault server, for databases whose credential is a `vault` reference.
+    pub vault: Option<VaultConfig>,
+    /// The secrets and hosts that may be used.
+    pub allowed: CredentialAllowList,
+}
 
 /// The sources of the edge's database credentials. A database's configuration only names a
 /// credential. Anyone who can configure databases must not be able to send other data from the
 /// edge's machine to a server of their choice.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CredentialSources {
     /// The only directory from which credential files are read.
     pub dir: PathBuf,
@@ -28,9 +51,45 @@ pub struct CredentialSources {
     pub vault: Option<VaultClient>,
     /// The counts of connections opened with these credentials.
     pub opened: ConnectionCounters,
+    allowed: CredentialAllowList,
+    aws: aws::AwsIdentity,
+    cloud: SecretCache,
 }
 
 impl CredentialSources {
+    /// Creates the sources. The error describes an invalid setting.
+    pub fn new(
+        CredentialsConfig { dir, vault, allowed }: CredentialsConfig,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            dir,
+            vault: vault.map(VaultClient::new).transpose()?,
+            allowed,
+            ..Self::default()
+        })
+    }
+
+    async fn cloud_login(
+        &self,
+        source: &CloudCredential,
+        database: &Database,
+        again: bool,
+    ) -> Result<StoredLogin, String> {
+        let name = source.to_string();
+        match source {
+            CloudCredential::RdsIam(region) => {
+                self.aws.rds_login(database, region.as_deref()).await
+            }
+            CloudCredential::AwsSecret(id) => {
+                self.cloud.get(&name, again, self.aws.secret(id, aws::CURRENT)).await
+            }
+            CloudCredential::CloudSql => {
+                self.cloud.get(&name, again, access_tokens::cloud_sql()).await
+            }
+            CloudCredential::Azure => self.cloud.get(&name, again, access_tokens::azure()).await,
+        }
+    }
+
     /// Reads a file inside the credentials directory. A relative name is resolved against that
     /// directory. The error is a phrase that starts with a verb, to follow the file's name.
     pub(super) async fn read(&self, name: &str) -> Result<Vec<u8>, String> {
@@ -72,11 +131,7 @@ pub struct ConnectTarget<'a> {
 #[cfg(test)]
 pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<CredentialSources>> =
     std::sync::LazyLock::new(|| {
-        Arc::new(CredentialSources {
-            dir: "/".into(),
-            vault: None,
-            opened: ConnectionCounters::default(),
-        })
+        Arc::new(CredentialSources { dir: "/".into(), vault: None, ..Default::default() })
     });
 
 #[cfg(test)]
@@ -86,38 +141,99 @@ impl<'a> From<&'a Database> for ConnectTarget<'a> {
     }
 }
 
-/// The credentials that one login attempt used.
+/// The credentials of one login, which may take several attempts.
 #[derive(Debug, Default)]
 pub(super) struct UsedCredentials {
-    password: Option<Secret<String>>,
+    /// The login of the current attempt, once it is read.
+    login: Option<StoredLogin>,
+    rejected: Vec<StoredLogin>,
     /// The contents of the client certificate file.
     pub(super) certificate: Option<Vec<u8>>,
 }
 
+fn check_allowed(target: ConnectTarget<'_>) -> Result<(), ConnectError> {
+    target.credentials.allowed.check(target.database).map_err(ConnectError::NotAllowed)
+}
+
 impl UsedCredentials {
-    /// Reads the password and remembers it.
+    /// Prepares an attempt on one server. Returns the user that the secret names, if it is not the configured one.
+    pub(super) async fn prepare(
+        &mut self,
+        target: ConnectTarget<'_>,
+    ) -> Result<Option<String>, ConnectError> {
+        check_allowed(target)?;
+        let is_needed = match target.database.credential {
+            // It is signed for one server.
+            CredentialRef::Cloud(CloudCredential::RdsIam(_)) => true,
+            CredentialRef::Cloud(_) | CredentialRef::Vault(_) => self.login.is_none(),
+            CredentialRef::File(_) | CredentialRef::Variable(_) | CredentialRef::None => false,
+        };
+        if is_needed {
+            self.login = Some(read_login(target, false).await?);
+        }
+        Ok(self
+            .login
+            .as_ref()
+            .and_then(|it| it.username.clone())
+            .filter(|it| !target.database.logs_in_as(it)))
+    }
+
+    /// Returns the password of the current attempt.
     pub(super) async fn password(
         &mut self,
         target: ConnectTarget<'_>,
     ) -> Result<Secret<String>, ConnectError> {
-        let password = password(target, false).await?;
-        self.password = Some(password.clone());
-        Ok(password)
+        let login = match self.login.take() {
+            Some(login) => login,
+            None => read_login(target, false).await?,
+        };
+        Ok(self.login.insert(login).password.clone())
     }
 
-    /// Rereads the credentials, and returns true if they have changed. The next login uses the new
-    /// values.
-    pub(super) async fn is_outdated(&self, target: ConnectTarget<'_>) -> bool {
-        if let Some(used) = &self.password
-            && let Ok(now) = password(target, true).await
-            && now != *used
-        {
-            return true;
+    /// Rereads the credentials after a rejection. Returns true if there are others for the next attempt.
+    pub(super) async fn renew(&mut self, target: ConnectTarget<'_>) -> bool {
+        if let Some(used) = self.login.take() {
+            self.rejected.push(used);
+            self.login = self.untried_login(target).await;
         }
-        let Some(used) = &self.certificate else { return false };
-        let Some(certificate) = &target.database.client_certificate else { return false };
-        let now = target.credentials.read(&certificate.certificate_file).await;
-        now.is_ok_and(|now| now != *used)
+        match (&self.login, &self.certificate, &target.database.client_certificate) {
+            (None, Some(used), Some(files)) => {
+                target.credentials.read(&files.certificate_file).await.is_ok_and(|now| now != *used)
+            }
+            (login, ..) => login.is_some(),
+        }
+    }
+
+    async fn untried_login(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
+        let ConnectTarget { database: Database { credential, .. }, credentials } = target;
+        let reads = match credential {
+            CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
+            CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
+                usize::from(self.rejected.len() == 1)
+            }
+            other if other.is_managed() => ROTATION_PAUSES_MS.len(),
+            _ => 1,
+        };
+        for pause in ROTATION_PAUSES_MS.into_iter().take(reads) {
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let is_new = |it: &StoredLogin| !self.rejected.contains(it);
+            let mut found = Some(read_login(target, true).await.ok()?).filter(is_new);
+            if let (None, CredentialRef::Cloud(CloudCredential::AwsSecret(id))) =
+                (&found, credential)
+            {
+                let pending = credentials.aws.secret(id, aws::PENDING).boxed();
+                found = credentials
+                    .cloud
+                    .get(&format!("{id} (pending)"), true, pending)
+                    .await
+                    .ok()
+                    .filter(is_new);
+            }
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
     }
 }
 
@@ -125,36 +241,40 @@ impl UsedCredentials {
 pub(crate) async fn read_password(
     target: ConnectTarget<'_>,
 ) -> Result<Secret<String>, ConnectError> {
-    password(target, true).await
+    Ok(read_login(target, true).await?.password)
 }
 
-/// Reads the password from the source that the database's `credential` names. If `again` is true,
-/// the cache is bypassed.
-async fn password(target: ConnectTarget<'_>, again: bool) -> Result<Secret<String>, ConnectError> {
+/// Reads the source that the database's `credential` names. If `again` is true, the cache is bypassed.
+async fn read_login(target: ConnectTarget<'_>, again: bool) -> Result<StoredLogin, ConnectError> {
+    check_allowed(target)?;
     let ConnectTarget { database, credentials } = target;
     let (place, found) = match &database.credential {
         CredentialRef::File(name) => {
             let text =
                 |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
             let read = credentials.read(name).await.and_then(text);
-            (format!("file {name}"), read.map(|text| Secret::new(text.trim().to_owned())))
+            (format!("file {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
         CredentialRef::Variable(name) => {
             let read = match name.starts_with(VARIABLE_PREFIX) {
                 true => std::env::var(name).map_err(|_| "is not set, or not UTF-8".to_owned()),
                 false => Err(format!("does not start with {VARIABLE_PREFIX}")),
             };
-            (format!("variable {name}"), read.map(|text| Secret::new(text.trim().to_owned())))
+            (format!("variable {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
         CredentialRef::Vault(reference) => {
             let read = match &credentials.vault {
-                Some(vault) => vault.secret(reference, again).await,
+                Some(vault) => vault.secret(reference, again).boxed().await,
                 None => {
                     Err("cannot be queried: the edge's configuration has no vault_address".into())
                 }
             };
             (format!("the Vault for {reference}"), read)
         }
+        CredentialRef::Cloud(source) => (
+            format!("the source {source}"),
+            credentials.cloud_login(source, database, again).boxed().await,
+        ),
         CredentialRef::None => {
             ("the server asks for one and".to_owned(), Err("the credential is `none`".to_owned()))
         }
@@ -162,7 +282,7 @@ async fn password(target: ConnectTarget<'_>, again: bool) -> Result<Secret<Strin
     let missing =
         |reason| ConnectError::CredentialMissing { role: database.username.clone(), place, reason };
     match found {
-        Ok(secret) if secret.expose().is_empty() => Err(missing("is empty".to_owned())),
+        Ok(secret) if secret.password.expose().is_empty() => Err(missing("is empty".to_owned())),
         Ok(secret) => Ok(secret),
         Err(reason) => Err(missing(reason)),
     }

@@ -42,7 +42,8 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     let credentials = CredentialSources {
         dir: "/".into(),
         vault: Some(fake.vault()),
-        opened: ConnectionCounters::default(),
+        allowed: super::CredentialAllowList::for_operator(&server.database()).expect("valid"),
+        ..Default::default()
     };
     let reference = "secret/data/shop#password".parse().expect("a reference");
     let database = Database {
@@ -63,7 +64,11 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     let error = enter(target).await.expect_err("an old password");
     assert!(error.to_string().contains("28P01"), "{error}");
     assert_eq!((failures(&server), fake.asked()), (2, 3));
-    let error = enter(&database).await.expect_err("no vault");
+    let error = enter(&database).await.expect_err("not listed");
+    assert!(error.to_string().contains("credential_sources"), "{error}");
+    let credentials = &CredentialSources { vault: None, ..credentials };
+    let error =
+        enter(ConnectTarget { database: &database, credentials }).await.expect_err("no vault");
     assert!(error.to_string().contains("vault_address"), "{error}");
 }
 
@@ -145,8 +150,7 @@ async fn credentials_are_read_below_their_directory_alone() {
     link("..data/shop", "shop");
     link("../identity.pb", "leaving");
     link("..", "up");
-    let credentials =
-        CredentialSources { dir: dir.clone(), vault: None, opened: ConnectionCounters::default() };
+    let credentials = CredentialSources { dir: dir.clone(), vault: None, ..Default::default() };
     let absolute = dir.join("shop").display().to_string();
     for name in ["shop", &absolute] {
         assert_eq!(credentials.read(name).await.expect("below"), b"hers", "{name}");
@@ -165,11 +169,8 @@ async fn credentials_are_read_below_their_directory_alone() {
 async fn what_else_the_edge_has_is_sent_to_no_server() {
     let server = Postgres::start();
     let dir = tempfile::tempdir().expect("a directory");
-    let credentials = CredentialSources {
-        dir: dir.path().to_owned(),
-        vault: None,
-        opened: ConnectionCounters::default(),
-    };
+    let credentials =
+        CredentialSources { dir: dir.path().to_owned(), vault: None, ..Default::default() };
     let file = CredentialRef::File(server.file("password"));
     let variable = CredentialRef::Variable("HOME".into());
     for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {

@@ -1,28 +1,16 @@
-//! Reads passwords from HashiCorp Vault. A password is one field of a KV version 2 secret, fetched
-//! over HTTP with a token from a file.
+//! Reads passwords from HashiCorp Vault: a field of a KV version 2 secret, or a static role's login.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
-use serde::Deserialize;
-use writ_model::Secret;
 use writ_model::credential::VaultRef;
 use writ_node::http_client::{self, ProxyUse};
 
-/// The timeout of one request, including connecting.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The maximum response size, in bytes.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum time that a cached secret is used before it is reread. A shorter lease reduces it.
-const FRESH: Duration = Duration::from_secs(60);
-/// The maximum number of cached secrets.
-const SECRETS_MAX: usize = 4_096;
+use super::credential::store::{self, SecretCache, StoreAnswer, StoreError, StoredLogin};
 
 /// The settings for connecting to Vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +30,7 @@ pub struct VaultConfig {
 pub struct VaultClient {
     config: VaultConfig,
     address: VaultAddress,
-    read: Mutex<HashMap<String, CachedSecret>>,
+    read: SecretCache,
 }
 
 struct VaultAddress {
@@ -51,59 +39,17 @@ struct VaultAddress {
     port: u16,
 }
 
-#[derive(Clone)]
-struct CachedSecret {
-    secret: Secret<String>,
-    since: Instant,
-    /// The lease duration that Vault reported, or zero if there is none.
-    lease: Duration,
-}
-
-impl CachedSecret {
-    fn is_fresh(&self) -> bool {
-        let bound = if self.lease.is_zero() { FRESH } else { self.lease.min(FRESH) };
-        self.since.elapsed() < bound
-    }
-
-    /// Returns true if the secret may still be used while Vault is unavailable.
-    fn holds(&self) -> bool {
-        self.lease.is_zero() || self.since.elapsed() < self.lease
-    }
-}
-
 impl fmt::Debug for VaultClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Vault({})", self.config.address)
     }
 }
 
-/// An error while reading a secret. The message says what to do, and never contains a secret.
-#[derive(Debug)]
-enum VaultReadError {
-    /// The secret does not exist, or access to it is denied.
-    Refused(String),
-    /// Vault is unavailable.
-    Silent(String),
-}
-
-/// The relevant fields of a Vault response.
-#[derive(Deserialize)]
-struct VaultResponse {
-    #[serde(default)]
-    lease_duration: u64,
-    data: Option<VaultResponseData>,
-}
-
-#[derive(Deserialize)]
-struct VaultResponseData {
-    data: Option<HashMap<String, serde_json::Value>>,
-}
-
 impl VaultClient {
     /// Creates a client with an empty cache. The error describes the invalid setting.
     pub fn new(config: VaultConfig) -> Result<Self, String> {
         let address = VaultAddress::parse(&config.address)?;
-        Ok(Self { config, address, read: Mutex::default() })
+        Ok(Self { config, address, read: SecretCache::default() })
     }
 
     /// Returns the secret that `reference` names. Rereads it if the cached copy is stale or `again`
@@ -112,44 +58,21 @@ impl VaultClient {
         &self,
         reference: &VaultRef,
         again: bool,
-    ) -> Result<Secret<String>, String> {
-        let name = reference.to_string();
-        let known = self.read.lock().get(&name).cloned();
-        if let Some(kept) = known.as_ref().filter(|kept| !again && kept.is_fresh()) {
-            return Ok(kept.secret.clone());
-        }
-        let asked = tokio::time::timeout(ANSWER_WAIT_MAX, self.ask(reference)).await;
-        let late = |_| VaultReadError::Silent(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
-        match asked.map_err(late).flatten() {
-            Ok(kept) => {
-                let mut read = self.read.lock();
-                if read.len() >= SECRETS_MAX {
-                    read.clear();
+    ) -> Result<StoredLogin, String> {
+        let read = async {
+            self.ask(reference).await.map_err(|error| match error {
+                StoreError::Unavailable(why) => {
+                    StoreError::Unavailable(format!("{why}; check vault_address and the network"))
                 }
-                read.insert(name, kept.clone());
-                Ok(kept.secret)
-            }
-            Err(VaultReadError::Refused(why)) => {
-                self.read.lock().remove(&name);
-                Err(why)
-            }
-            Err(VaultReadError::Silent(why)) => match known.filter(CachedSecret::holds) {
-                Some(kept) => {
-                    tracing::warn!(
-                        vault = self.config.address,
-                        reason = why,
-                        "Vault is unavailable; using the cached secret"
-                    );
-                    Ok(kept.secret)
-                }
-                None => Err(format!("{why}; check vault_address and the network")),
-            },
-        }
+                refused @ StoreError::Refused(_) => refused,
+            })
+        };
+        self.read.get(&reference.to_string(), again, read).await
     }
 
-    async fn ask(&self, reference: &VaultRef) -> Result<CachedSecret, VaultReadError> {
+    async fn ask(&self, reference: &VaultRef) -> StoreAnswer {
         let url = self.address.url(reference);
-        let client = self.client(&url).await.map_err(VaultReadError::Silent)?;
+        let client = self.client(&url).await.map_err(StoreError::Unavailable)?;
         let mut request = client
             .get(url)
             .header("X-Vault-Request", "true")
@@ -157,15 +80,8 @@ impl VaultClient {
         if let Some(namespace) = &self.config.namespace {
             request = request.header("X-Vault-Namespace", namespace);
         }
-        let response = request.send().await.map_err(|error| {
-            VaultReadError::Silent(format!("cannot be reached ({})", http_client::describe(error)))
-        })?;
-        let status = response.status();
-        let body = http_client::read_body(response, ANSWER_BYTES_MAX).await;
-        let body = body.map_err(|why| {
-            VaultReadError::Silent(format!("did not complete the request ({why})"))
-        })?;
-        kept(reference, status, &body)
+        let (status, answer) = store::send(request).await?;
+        login(reference, status, &answer)
     }
 
     /// Builds a client for one request, so that replacing the CA file needs no restart.
@@ -176,57 +92,57 @@ impl VaultClient {
             Some(file) => Some(tokio::fs::read(file).await.map_err(|error| unusable(&error))?),
             None => None,
         };
-        http_client::builder(url, ca_pem.as_deref(), ProxyUse::Never)
+        http_client::builder(url, ca_pem.as_deref(), ProxyUse::ForHttps)
             .and_then(|builder| builder.build().map_err(http_client::describe))
             .map_err(|why| unusable(&why))
     }
 
-    async fn token(&self) -> Result<HeaderValue, VaultReadError> {
+    async fn token(&self) -> Result<HeaderValue, StoreError> {
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await.map_err(|error| {
             let file = file.display();
-            VaultReadError::Silent(format!("cannot be queried: {file} cannot be read ({error})"))
+            StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
         })?;
         let mut token = HeaderValue::from_str(token.trim())
-            .map_err(|_| VaultReadError::Refused(format!("{} holds no token", file.display())))?;
+            .map_err(|_| StoreError::Refused(format!("{} holds no token", file.display())))?;
         token.set_sensitive(true);
         Ok(token)
     }
 }
 
-fn kept(
-    reference: &VaultRef,
-    status: StatusCode,
-    body: &[u8],
-) -> Result<CachedSecret, VaultReadError> {
-    let refused = |why: String| Err(VaultReadError::Refused(why));
+fn login(reference: &VaultRef, status: StatusCode, answer: &serde_json::Value) -> StoreAnswer {
+    let refused = |why: String| Err(StoreError::Refused(why));
     match status {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {
             return refused("denied the token access to this path; renew the token, or give it a policy for the path".into());
         }
-        StatusCode::NOT_FOUND => {
+        StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
             return refused("has no such secret, or its version was deleted".into());
         }
         status if status.is_redirection() => {
             return refused("returned a redirection, which is not followed; set vault_address to the active node".into());
         }
         // Vault is sealed, in standby or overloaded.
-        status => return Err(VaultReadError::Silent(format!("returned {status}"))),
+        status => return Err(StoreError::Unavailable(format!("returned {status}"))),
     }
-    let Ok(answer) = serde_json::from_slice::<VaultResponse>(body) else {
-        return refused("did not return a KV version 2 response".into());
+    if !answer.is_object() {
+        return refused("did not return a KV version 2 secret or a static role".into());
+    }
+    let data = &answer["data"];
+    // A static role has no lease. Its `ttl` is the time until the next rotation.
+    let (fields, username, seconds) = match reference.is_static_role() {
+        true => (data, data["username"].as_str(), data["ttl"].as_u64().or(Some(0))),
+        false => (&data["data"], None, answer["lease_duration"].as_u64().filter(|it| *it > 0)),
     };
-    let Some(fields) = answer.data.and_then(|data| data.data) else {
-        return refused("has no such secret, or its version was deleted".into());
-    };
-    match fields.get(reference.field()) {
-        Some(serde_json::Value::String(text)) if !text.is_empty() => Ok(CachedSecret {
-            secret: Secret::new(text.clone()),
-            since: Instant::now(),
-            lease: Duration::from_secs(answer.lease_duration),
-        }),
-        _ => refused(format!("has no string value in the secret's field {}", reference.field())),
+    match fields[reference.field()].as_str().filter(|it| !it.is_empty()) {
+        Some(password) => {
+            Ok((StoredLogin::new(username, password), seconds.map(Duration::from_secs)))
+        }
+        None if fields.is_null() => {
+            refused("has no such secret, or its version was deleted".into())
+        }
+        None => refused(format!("has no string value in the secret's field {}", reference.field())),
     }
 }
 

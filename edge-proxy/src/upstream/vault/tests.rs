@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -87,7 +89,7 @@ fn reference(text: &str) -> VaultRef {
 
 async fn get(vault: &VaultClient, again: bool) -> Result<String, String> {
     let secret = vault.secret(&reference("secret/data/shop#password"), again).await;
-    secret.map(|secret| secret.expose().clone())
+    secret.map(|secret| secret.password.expose().clone())
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Rate limits for failed logins.
 //!
 //! An attacker can lock out a user name only on the attacker's own network. Failures under other
-//! names or from other networks do not affect a client that recently logged in from its network.
+//! names or from other networks can delay a login, but never refuse a right credential.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub const WINDOW: DurationMs = DurationMs::from_seconds(60);
 /// is refused from that network until the window ends.
 pub const FAILURES_OF_NAME_MAX: u32 = 5;
 /// The limit on failures from one network under any name. Once it is reached, names that have not
-/// recently logged in from that network are refused.
+/// recently logged in from that network wait before their password is checked.
 pub const FAILURES_OF_NETWORK_MAX: u32 = 50;
 /// The limit on wrong passwords for one user name from all networks. Once it is reached, logins are
 /// delayed, except from networks where the name recently logged in.
@@ -51,6 +51,8 @@ pub enum LoginVerdict {
     Wait(DurationMs),
     /// Refuse the attempt. The client may retry after this delay.
     Refuse(DurationMs),
+    /// For this long, the network has too many failures. They may be another client's, so a right credential is still accepted.
+    RefuseIfWrong(DurationMs),
 }
 
 /// Returns the network that `address` is counted under: the whole IPv4 address, or the first 64
@@ -171,7 +173,7 @@ impl LoginThrottle {
             return LoginVerdict::Go;
         }
         if let Some(left) = above(of_network, FAILURES_OF_NETWORK_MAX) {
-            return LoginVerdict::Refuse(left);
+            return LoginVerdict::RefuseIfWrong(left);
         }
         match above(everywhere, FAILURES_EVERYWHERE_MAX) {
             Some(_) => LoginVerdict::Wait(WAIT),

@@ -67,7 +67,7 @@ fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go);
     assert_eq!(world.verdict("service:batch", THERE), LoginVerdict::Go);
     // Controls: clients without an earlier login are limited.
-    assert_eq!(world.verdict("service:another", HERE), LoginVerdict::Refuse(WINDOW));
+    assert_eq!(world.verdict("service:another", HERE), LoginVerdict::RefuseIfWrong(WINDOW));
     assert_eq!(world.verdict("service:batch", "192.0.2.200"), LoginVerdict::Wait(WAIT));
     assert_eq!(world.verdict("service:another", THERE), LoginVerdict::Go);
     // It is remembered for a day.
@@ -89,7 +89,7 @@ fn tokens_that_nobody_signed_take_no_name_away() {
     }
     assert_eq!(
         world.verdict("dana", HERE),
-        LoginVerdict::Refuse(WINDOW),
+        LoginVerdict::RefuseIfWrong(WINDOW),
         "the network's own limit"
     );
     assert_eq!(world.verdict("ada", HERE), LoginVerdict::Go);
@@ -153,7 +153,7 @@ proptest! {
             });
             let lately = lately.count();
             match world.verdict(&who, &from) {
-                LoginVerdict::Refuse(_) => prop_assert!(lately > 0, "refused for nothing"),
+                LoginVerdict::Refuse(_) | LoginVerdict::RefuseIfWrong(_) => prop_assert!(lately > 0, "refused for nothing"),
                 _ => {
                     // A window starts at its first failure, so any period of that length can
                     // overlap two windows.

@@ -1,0 +1,78 @@
+//! Limits the login calls of each client, because anybody can make them, and some cause a request to an identity provider.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tonic::Status;
+
+use crate::operations::{Credential, Operation};
+
+/// The calls of one method that a client can make at once. An office behind one address counts as one client.
+const BURST: u32 = 100;
+/// The most counters. When they are used up, those that are closest to full are forgotten.
+const COUNTERS_MAX: usize = 65_536;
+
+/// A token bucket for each network and method, kept as the time at which it is full again.
+#[derive(Debug, Default)]
+pub(crate) struct LoginCallLimit(Mutex<HashMap<(IpAddr, &'static str), Instant>>);
+
+impl LoginCallLimit {
+    /// Counts a call if it is a login call. Fails if the client has made too many.
+    pub(crate) fn admit(
+        &self,
+        operation: &Operation,
+        client: IpAddr,
+        now: Instant,
+    ) -> Result<(), Status> {
+        let interval = match (operation.service, operation.credential) {
+            ("AdminService", Credential::Public) => Duration::from_millis(500),
+            ("AdminService", Credential::InMessage) => Duration::from_millis(50),
+            _ => return Ok(()),
+        };
+        let network = match client.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        };
+        let mut all = self.0.lock();
+        if all.len() >= COUNTERS_MAX {
+            let mut times: Vec<_> = all.values().copied().collect();
+            let median = *times.select_nth_unstable(COUNTERS_MAX / 2).1;
+            all.retain(|_, full_at| *full_at > median);
+        }
+        let full_at = all.entry((network, operation.method)).or_insert(now);
+        if *full_at >= now + interval * BURST {
+            return Err(Status::resource_exhausted(format!(
+                "too many login requests from {client}; try again in a few seconds"
+            )));
+        }
+        *full_at = now.max(*full_at) + interval;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_affects_one_method_of_one_network_for_a_while() {
+        let (limit, start) = (LoginCallLimit::default(), Instant::now());
+        let admits = |method: &str, client: &str, seconds| {
+            let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))
+                .expect("listed");
+            limit
+                .admit(
+                    operation,
+                    client.parse().expect("address"),
+                    start + Duration::from_secs(seconds),
+                )
+                .is_ok()
+        };
+        assert!((0..BURST).all(|_| admits("StartLogin", "2001:db8::1", 0)));
+        assert!(!admits("StartLogin", "2001:db8::2", 0));
+        assert!(admits("RefreshLogin", "2001:db8::1", 0) && admits("StartLogin", "2001:db9::1", 0));
+        assert!(admits("StartLogin", "2001:db8::1", 1));
+    }
+}

@@ -1,0 +1,54 @@
+//! The messages with which the edge completes a login.
+
+use bytes::{BufMut, BytesMut};
+use writ_edge_core::wire::write::{DiagnosticMessage, framed};
+use writ_model::Secret;
+use writ_model::sqlstate::SqlState;
+use writ_sql::Charset;
+
+/// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
+pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
+    let told = parameters.iter().find(|(name, _)| name == "client_encoding");
+    told.map_or("UTF8", |(_, value)| value.as_str())
+}
+
+/// Appends a ParameterStatus message to `out`.
+pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
+    framed(b'S', out, |out| {
+        for text in [name, value] {
+            out.put_slice(text.as_bytes());
+            out.put_u8(0);
+        }
+    });
+}
+
+/// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
+pub(super) fn greeting(
+    parameters: &[(String, String)],
+    process_id: i32,
+    key: &Secret<Vec<u8>>,
+    notices: &[String],
+) -> BytesMut {
+    let mut out = BytesMut::new();
+    framed(b'R', &mut out, |out| out.put_i32(0));
+    for (name, value) in parameters {
+        put_parameter(name, value, &mut out);
+    }
+    framed(b'K', &mut out, |out| {
+        out.put_i32(process_id);
+        out.put_slice(key.expose());
+    });
+    for text in notices {
+        let notice = DiagnosticMessage {
+            severity: "NOTICE",
+            ..DiagnosticMessage::error(SqlState("00000"), text, "")
+        };
+        notice.put_in(
+            Charset::named(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN),
+            b'N',
+            &mut out,
+        );
+    }
+    framed(b'Z', &mut out, |out| out.put_u8(b'I'));
+    out
+}

@@ -1,0 +1,140 @@
+//! OAuth access tokens from Google Cloud and Azure, which their databases accept as passwords.
+
+use std::time::Duration;
+
+use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reqwest::RequestBuilder;
+use rustls_pki_types::PrivatePkcs8KeyDer;
+use rustls_pki_types::pem::PemObject;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+
+use super::store::{self, StoreAnswer, StoreError, StoredLogin, client, variable};
+
+/// The scope that allows a database login and nothing else.
+const CLOUD_SQL_SCOPE: &str = "https://www.googleapis.com/auth/sqlservice.login";
+const AZURE_RESOURCE: &str = "https://ossrdbms-aad.database.windows.net";
+const AZURE_GOVERNMENT_RESOURCE: &str = "https://ossrdbms-aad.database.usgovcloudapi.net";
+const AZURE_CHINA_RESOURCE: &str = "https://ossrdbms-aad.database.chinacloudapi.cn";
+
+async fn token(request: RequestBuilder) -> StoreAnswer {
+    let (status, answer) = store::send(request).await?;
+    let token = answer["access_token"]
+        .as_str()
+        .filter(|it| status.is_success() && !it.is_empty())
+        .ok_or_else(|| store::failure(status, &answer["error"]))?;
+    // Azure's managed identities send numbers as strings.
+    let number = |name: &str| answer[name].as_i64().or_else(|| answer[name].as_str()?.parse().ok());
+    let left = number("expires_on")
+        .map(|end| end.saturating_sub(OffsetDateTime::now_utc().unix_timestamp()))
+        .or_else(|| number("expires_in"));
+    // The token must still be valid when the server checks it.
+    let lifetime = Duration::from_secs(left.unwrap_or(0).max(0).unsigned_abs()) / 10 * 9;
+    Ok((StoredLogin::new(None, token), Some(lifetime)))
+}
+
+async fn read(file: &str) -> Result<String, StoreError> {
+    tokio::fs::read_to_string(file).await.map_err(|error| {
+        StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
+    })
+}
+
+/// Returns the token endpoint in a service account's key file, and a signed assertion for it (RFC 7523).
+fn assertion(key_file: &str) -> Option<(String, String)> {
+    let (file, now): (Value, _) =
+        (serde_json::from_str(key_file).ok()?, OffsetDateTime::now_utc().unix_timestamp());
+    let key = PrivatePkcs8KeyDer::from_pem_slice(file["private_key"].as_str()?.as_bytes()).ok()?;
+    let (key, url) =
+        (RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?, file["token_uri"].as_str()?);
+    let claims = json!({ "iss": file["client_email"], "scope": CLOUD_SQL_SCOPE, "aud": url, "iat": now, "exp": now + 600 });
+    let signed = [json!({ "alg": "RS256", "typ": "JWT" }), claims]
+        .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))
+        .join(".");
+    let mut signature = vec![0; key.public_modulus_len()];
+    key.sign(
+        &RSA_PKCS1_SHA256,
+        &aws_lc_rs::rand::SystemRandom::new(),
+        signed.as_bytes(),
+        &mut signature,
+    )
+    .ok()?;
+    Some((url.to_owned(), format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))))
+}
+
+/// Gets a token with a service account's key file, or else from the metadata server.
+pub(super) async fn cloud_sql() -> StoreAnswer {
+    if let Some(file) = variable("GOOGLE_APPLICATION_CREDENTIALS") {
+        let (url, signed) = assertion(&read(&file).await?).ok_or_else(|| {
+            StoreError::Unavailable(format!(
+                "cannot be queried: {file} is not a service account's key"
+            ))
+        })?;
+        return token(client(&url)?.post(url).form(&[
+            ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
+            ("assertion", &signed),
+        ]))
+        .await;
+    }
+    let host =
+        variable("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
+    let url = format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
+    token(
+        client(&url)?
+            .get(url)
+            .header("Metadata-Flavor", "Google")
+            .query(&[("scopes", CLOUD_SQL_SCOPE)]),
+    )
+    .await
+}
+
+/// Gets a token with a workload identity or a client secret, or else with the machine's managed identity.
+pub(super) async fn azure() -> StoreAnswer {
+    let authority = variable("AZURE_AUTHORITY_HOST")
+        .unwrap_or_else(|| "https://login.microsoftonline.com".to_owned());
+    let authority = authority.trim_end_matches('/');
+    let resource = match authority.rsplit('.').next() {
+        Some("us") => AZURE_GOVERNMENT_RESOURCE,
+        Some("cn") => AZURE_CHINA_RESOURCE,
+        _ => AZURE_RESOURCE,
+    };
+    let mut fields = Vec::from_iter(variable("AZURE_CLIENT_ID").map(|it| ("client_id", it)));
+    match (variable("AZURE_FEDERATED_TOKEN_FILE"), variable("AZURE_CLIENT_SECRET")) {
+        (Some(file), _) => fields.extend([
+            ("client_assertion", read(&file).await?.trim().to_owned()),
+            (
+                "client_assertion_type",
+                "urn:ietf:params:oauth:client-assertion-type:jwt-bearer".to_owned(),
+            ),
+        ]),
+        (None, Some(secret)) => fields.push(("client_secret", secret)),
+        (None, None) => {
+            return token(managed_identity()?.query(&fields).query(&[("resource", resource)]))
+                .await;
+        }
+    }
+    let tenant = variable("AZURE_TENANT_ID").ok_or_else(|| {
+        StoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
+    })?;
+    fields.extend([
+        ("grant_type", "client_credentials".to_owned()),
+        ("scope", format!("{resource}/.default")),
+    ]);
+    let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
+    token(client(&url)?.post(url).form(&fields)).await
+}
+
+/// Starts a request to the identity endpoint of App Service and Container Apps, or else to that of a virtual machine.
+fn managed_identity() -> Result<RequestBuilder, StoreError> {
+    if let Some((url, secret)) = variable("IDENTITY_ENDPOINT").zip(variable("IDENTITY_HEADER")) {
+        return Ok(client(&url)?
+            .get(url)
+            .header("X-IDENTITY-HEADER", secret)
+            .query(&[("api-version", "2019-08-01")]));
+    }
+    let origin = variable("AZURE_POD_IDENTITY_AUTHORITY_HOST")
+        .unwrap_or_else(|| "http://169.254.169.254".to_owned());
+    let url = format!("{}/metadata/identity/oauth2/token", origin.trim_end_matches('/'));
+    Ok(client(&url)?.get(url).header("Metadata", "true").query(&[("api-version", "2018-02-01")]))
+}

@@ -1,0 +1,148 @@
+//! The secrets and hosts that the edge's own configuration allows.
+//!
+//! An administrator chooses a database's host and credential. Without these lists, they could send any secret that the edge can
+//! read to a server of their own.
+
+use writ_model::config::{CredentialRef, Database};
+use writ_model::credential::CloudCredential;
+use writ_model::server::ServerAddress;
+
+/// The options `credential_sources` and `credential_hosts`.
+#[derive(Debug, Clone, Default)]
+pub struct CredentialAllowList {
+    sources: Vec<String>,
+    hosts: Vec<ServerAddress>,
+}
+
+/// Returns the name under which a source must be listed. Files and variables have their own restrictions.
+fn listed_name(credential: &CredentialRef) -> Option<String> {
+    match credential {
+        CredentialRef::Vault(reference) => Some(format!("vault:{}", reference.path())),
+        CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {
+            Some(CloudCredential::RdsIam(None).to_string())
+        }
+        CredentialRef::Cloud(source) => Some(source.to_string()),
+        CredentialRef::File(_) | CredentialRef::Variable(_) | CredentialRef::None => None,
+    }
+}
+
+fn parse_host(text: &str) -> Option<ServerAddress> {
+    let (host, port) =
+        text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "5432"));
+    let name = host.strip_prefix("*.").unwrap_or(host);
+    let address = ServerAddress {
+        host: host.trim_matches(['[', ']']).to_ascii_lowercase(),
+        port: port.parse().ok()?,
+    };
+    (!name.is_empty() && !name.contains('*')).then_some(address)
+}
+
+impl CredentialAllowList {
+    /// Parses the options. The error names the invalid entry.
+    pub fn new(sources: Vec<String>, hosts: &[String]) -> Result<Self, String> {
+        let host = |it: &String| {
+            parse_host(it).ok_or_else(|| {
+                format!(
+                    "invalid entry {it:?} in credential_hosts; use HOST[:PORT] or *.DOMAIN[:PORT]"
+                )
+            })
+        };
+        // An entry may be written as in `--password-from`.
+        let source = |it: String| it.parse().ok().and_then(|it| listed_name(&it)).unwrap_or(it);
+        Ok(Self {
+            sources: sources.into_iter().map(source).collect(),
+            hosts: hosts.iter().map(host).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Returns the list for an operator's command on `database`. It has no token that other servers would accept too.
+    pub fn for_operator(database: &Database) -> Result<Self, String> {
+        if let CredentialRef::Cloud(source @ (CloudCredential::CloudSql | CloudCredential::Azure)) =
+            &database.credential
+        {
+            return Err(format!(
+                "only an edge uses {source} tokens; name a login with --admin-username and --admin-password-variable"
+            ));
+        }
+        Ok(Self {
+            sources: ["vault:*", "aws-secret:*", "rds-iam"].map(str::to_owned).into(),
+            hosts: database.servers()?,
+        })
+    }
+
+    /// Checks a database's credential and all of its servers.
+    pub(super) fn check(&self, database: &Database) -> Result<(), String> {
+        let is_listed = |name: &str| {
+            self.sources.iter().any(|it| {
+                it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix))
+            })
+        };
+        let mut missing = Vec::new();
+        match listed_name(&database.credential) {
+            None if self.hosts.is_empty() => return Ok(()),
+            Some(name) if !is_listed(&name) => {
+                missing.push(format!("{name:?} to credential_sources"))
+            }
+            None | Some(_) => {}
+        }
+        missing.extend(
+            database
+                .servers()?
+                .iter()
+                .filter(|it| !self.has_host(it))
+                .map(|it| format!("\"{it}\" to credential_hosts")),
+        );
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!(
+                "if it should, add {} in edge.toml, and restart the edge",
+                missing.join(" and ")
+            ))
+        }
+    }
+
+    fn has_host(&self, server: &ServerAddress) -> bool {
+        let host = server.host.to_ascii_lowercase();
+        let is_name = host.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
+        let matches = |own: &str| {
+            own.strip_prefix('*')
+                .map_or(own.eq_ignore_ascii_case(&host), |domain| is_name && host.ends_with(domain))
+        };
+        self.hosts.iter().any(|it| it.port == server.port && matches(&it.host))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_sources_reach_only_listed_hosts() {
+        let list = CredentialAllowList::new(
+            vec!["azure".into(), "aws-secret:shop/*".into()],
+            &["*.db.example".into(), "pg:6432".into()],
+        )
+        .expect("valid");
+        for (is_allowed, source, host) in [
+            (true, "azure", "One.db.example"),
+            (true, "aws-secret:shop/main", "pg:6432"),
+            (false, "aws-secret:shops", "pg:6432"),
+            (false, "cloud-sql", "one.db.example"),
+            (false, "azure", "pg"),
+            (false, "azure", "evildb.example"),
+            (false, "azure", "one.db.example.evil"),
+            (false, "azure", "one.db.example,evil"),
+            (false, "azure", "/tmp/one.db.example"),
+        ] {
+            let database = Database {
+                host: host.into(),
+                port: 5432,
+                credential: source.parse().expect(source),
+                ..crate::upstream::error::tests::database()
+            };
+            assert_eq!(list.check(&database).is_ok(), is_allowed, "{source} to {host}");
+            assert!(CredentialAllowList::default().check(&database).is_err());
+        }
+    }
+}

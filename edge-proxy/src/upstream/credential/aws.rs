@@ -1,0 +1,180 @@
+//! RDS IAM tokens and AWS Secrets Manager. Both use Signature Version 4.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use aws_lc_rs::hmac;
+use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+use writ_model::config::Database;
+use writ_model::credential::is_aws_region;
+
+use super::store::{self, StoreAnswer, StoreError, StoredLogin, variable};
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+/// The version of a secret that is in use.
+pub(super) const CURRENT: &str = "AWSCURRENT";
+/// The version that a running rotation may already have set in the database.
+pub(super) const PENDING: &str = "AWSPENDING";
+
+/// Signs requests for the path `/` of one service.
+struct RequestSigner<'a> {
+    keys: &'a AwsCredential,
+    /// The time, as `20260102T030405Z`.
+    time: String,
+    scope: String,
+}
+
+impl<'a> RequestSigner<'a> {
+    fn new(keys: &'a AwsCredential, region: &str, service: &str, now: OffsetDateTime) -> Self {
+        let day = format!("{:04}{:02}{:02}", now.year(), u8::from(now.month()), now.day());
+        let time = format!("{day}T{:02}{:02}{:02}Z", now.hour(), now.minute(), now.second());
+        Self { keys, time, scope: format!("{day}/{region}/{service}/aws4_request") }
+    }
+
+    fn credential(&self) -> String {
+        format!("{}/{}", self.keys.key_id, self.scope)
+    }
+
+    /// Returns the names of the signed headers, and the signature.
+    fn sign(
+        &self,
+        method: &str,
+        query: &str,
+        headers: &BTreeMap<&str, &str>,
+        body: &str,
+    ) -> (String, String) {
+        let digest = |text: &str| hex::encode(Sha256::digest(text));
+        let names = headers.keys().copied().collect::<Vec<_>>().join(";");
+        let lines: Vec<_> =
+            headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let request =
+            format!("{method}\n/\n{query}\n{}\n{names}\n{}", lines.concat(), digest(body));
+        let text = format!("{ALGORITHM}\n{}\n{}\n{}", self.time, self.scope, digest(&request));
+        let mac = |key: Vec<u8>, part: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+        };
+        let key =
+            self.scope.split('/').fold(format!("AWS4{}", self.keys.secret_key).into_bytes(), mac);
+        (names, hex::encode(mac(key, &text)))
+    }
+
+    fn rds_token(&self, address: &str, user: &str) -> String {
+        let credential = self.credential();
+        let mut query = BTreeMap::from([
+            ("Action", "connect"),
+            ("DBUser", user),
+            ("X-Amz-Algorithm", ALGORITHM),
+            ("X-Amz-Credential", &credential),
+            ("X-Amz-Date", &self.time),
+            ("X-Amz-Expires", "900"),
+            ("X-Amz-SignedHeaders", "host"),
+        ]);
+        query.extend(self.keys.token.as_deref().map(|it| ("X-Amz-Security-Token", it)));
+        let pairs =
+            query.iter().map(|(name, it)| format!("{name}={}", utf8_percent_encode(it, RESERVED)));
+        let query = pairs.collect::<Vec<_>>().join("&");
+        let (_, signature) = self.sign("GET", &query, &[("host", address)].into(), "");
+        format!("{address}/?{query}&X-Amz-Signature={signature}")
+    }
+}
+
+fn region(named: Option<&str>) -> Result<String, String> {
+    let region = named
+        .map(str::to_owned)
+        .or_else(|| variable("AWS_REGION"))
+        .or_else(|| variable("AWS_DEFAULT_REGION"));
+    region
+        .filter(|it| is_aws_region(it))
+        .ok_or_else(|| "has no valid region; set AWS_REGION for the edge".to_owned())
+}
+
+/// The edge's AWS identity: keys in the environment, a web identity, a container's role or an instance's role.
+#[derive(Debug, Default)]
+pub(super) struct AwsIdentity(OnceLock<Result<AwsCredentialProvider, String>>);
+
+impl AwsIdentity {
+    async fn keys(&self) -> Result<Arc<AwsCredential>, String> {
+        let provider = self.0.get_or_init(|| {
+            // Only the client's chain of credential providers is used.
+            let client = AmazonS3Builder::from_env().with_bucket_name("unused").build();
+            client.map(|it| Arc::clone(it.credentials())).map_err(|it| it.to_string())
+        });
+        let missing = |why: String| {
+            format!("needs AWS credentials, and the edge found none ({why}); give it an IAM role")
+        };
+        let provider = provider.clone().map_err(missing)?;
+        let keys =
+            tokio::time::timeout(store::ANSWER_WAIT_MAX * 4 / 5, provider.get_credential()).await;
+        keys.map_err(|_| missing("no provider answered".to_owned()))?
+            .map_err(|it| missing(it.to_string()))
+    }
+
+    /// Returns a token for the user and the one server of `database`.
+    pub(super) async fn rds_login(
+        &self,
+        database: &Database,
+        named: Option<&str>,
+    ) -> Result<StoredLogin, String> {
+        let host = database.host.to_ascii_lowercase();
+        let region = region(named.or_else(|| {
+            host.rsplit('.').find(|it| is_aws_region(it)).filter(|_| host.contains(".amazonaws."))
+        }))?;
+        let keys = self.keys().await?;
+        let signer = RequestSigner::new(&keys, &region, "rds-db", OffsetDateTime::now_utc());
+        Ok(StoredLogin::new(
+            None,
+            &signer.rds_token(&format!("{host}:{}", database.port), &database.username),
+        ))
+    }
+
+    /// Reads a version of a secret. `id` is a name or an ARN.
+    pub(super) async fn secret(&self, id: &str, stage: &str) -> StoreAnswer {
+        let region = region(id.split(':').nth(3)).map_err(StoreError::Refused)?;
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+        let endpoint =
+            variable("AWS_ENDPOINT_URL_SECRETS_MANAGER").or_else(|| variable("AWS_ENDPOINT_URL"));
+        let url: reqwest::Url = endpoint
+            .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"))
+            .parse()
+            .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))?;
+        let keys = self.keys().await.map_err(StoreError::Unavailable)?;
+        let signer =
+            RequestSigner::new(&keys, &region, "secretsmanager", OffsetDateTime::now_utc());
+        let mut headers = BTreeMap::from([
+            ("content-type", "application/x-amz-json-1.1"),
+            ("host", url.authority()),
+            ("x-amz-date", &signer.time),
+            ("x-amz-target", "secretsmanager.GetSecretValue"),
+        ]);
+        headers.extend(keys.token.as_deref().map(|it| ("x-amz-security-token", it)));
+        let body = json!({ "SecretId": id, "VersionStage": stage }).to_string();
+        let (names, signature) = signer.sign("POST", "", &headers, &body);
+        let authorization = format!(
+            "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
+            signer.credential()
+        );
+        let request = store::client(url.as_str())?
+            .post(url.clone())
+            .header("authorization", authorization)
+            .body(body);
+        let request =
+            headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        let (status, answer) = store::send(request).await?;
+        let text = answer["SecretString"]
+            .as_str()
+            .filter(|_| status.is_success())
+            .ok_or_else(|| store::failure(status, &answer["__type"]))?;
+        let Ok(fields @ Value::Object(_)) = serde_json::from_str(text) else {
+            return Ok((StoredLogin::new(None, text), None));
+        };
+        let password = fields["password"]
+            .as_str()
+            .ok_or_else(|| StoreError::Unavailable("has no `password` field".to_owned()))?;
+        Ok((StoredLogin::new(fields["username"].as_str(), password), None))
+    }
+}

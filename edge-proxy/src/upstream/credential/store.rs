@@ -1,0 +1,146 @@
+//! What all secret stores share: their requests, their errors and a cache.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use reqwest::{Client, RequestBuilder, StatusCode};
+use serde_json::Value;
+use writ_model::Secret;
+use writ_node::http_client::{self, ProxyUse};
+
+/// The timeout of reading one secret, including connecting.
+pub(super) const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The maximum response size, in bytes.
+const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// The time after which a store is asked again. A shorter lifetime reduces it.
+const FRESH: Duration = Duration::from_secs(60);
+/// The maximum number of cached secrets.
+const SECRETS_MAX: usize = 4_096;
+
+/// A password, and its user if the source names one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::upstream) struct StoredLogin {
+    pub(in crate::upstream) username: Option<String>,
+    pub(in crate::upstream) password: Secret<String>,
+}
+
+impl StoredLogin {
+    pub(in crate::upstream) fn new(username: Option<&str>, password: &str) -> Self {
+        Self { username: username.map(str::to_owned), password: Secret::new(password.to_owned()) }
+    }
+}
+
+/// A phrase that follows the store's name. It never contains a secret.
+#[derive(Debug, Clone)]
+pub(in crate::upstream) enum StoreError {
+    /// The secret does not exist, or access to it is denied. A cached copy is dropped.
+    Refused(String),
+    /// The store does not work. A cached copy stays in use until its lifetime ends.
+    Unavailable(String),
+}
+
+/// A login with its lifetime, if it has one.
+pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, Option<Duration>), StoreError>;
+
+#[derive(Debug)]
+struct CacheEntry {
+    login: Result<StoredLogin, String>,
+    answered_at: Instant,
+    expires_at: Option<Instant>,
+}
+
+impl CacheEntry {
+    fn is_usable(&self) -> bool {
+        self.login.is_ok() && self.expires_at.is_none_or(|end| Instant::now() < end)
+    }
+}
+
+/// The secrets that were read recently, by name.
+#[derive(Debug, Default)]
+pub(in crate::upstream) struct SecretCache(
+    parking_lot::Mutex<HashMap<String, Arc<tokio::sync::Mutex<Option<CacheEntry>>>>>,
+);
+
+impl SecretCache {
+    /// Returns a secret. Runs `read` if the cached copy is stale or `again` is true. Concurrent callers share one read.
+    pub(in crate::upstream) async fn get(
+        &self,
+        name: &str,
+        again: bool,
+        read: impl Future<Output = StoreAnswer>,
+    ) -> Result<StoredLogin, String> {
+        let asked_at = Instant::now();
+        let slot = {
+            let mut all = self.0.lock();
+            if all.len() >= SECRETS_MAX {
+                all.clear();
+            }
+            Arc::clone(all.entry(name.to_owned()).or_default())
+        };
+        let mut slot = slot.lock().await;
+        let is_fresh = |it: &&CacheEntry| {
+            it.answered_at > asked_at
+                || (!again && it.is_usable() && it.answered_at.elapsed() < FRESH)
+        };
+        if let Some(entry) = slot.as_ref().filter(is_fresh) {
+            return entry.login.clone();
+        }
+        let late =
+            |_| StoreError::Unavailable(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
+        let answer = tokio::time::timeout(ANSWER_WAIT_MAX, read).await.map_err(late).flatten();
+        let (login, expires_at) = match (answer, slot.take().filter(CacheEntry::is_usable)) {
+            (Ok((login, lifetime)), _) => {
+                (Ok(login), lifetime.and_then(|it| asked_at.checked_add(it)))
+            }
+            (Err(StoreError::Unavailable(reason)), Some(last)) => {
+                tracing::warn!(
+                    secret = name,
+                    reason,
+                    "the secret store is unavailable; using the cached secret"
+                );
+                (last.login, last.expires_at)
+            }
+            (Err(StoreError::Unavailable(reason) | StoreError::Refused(reason)), _) => {
+                (Err(reason), None)
+            }
+        };
+        slot.insert(CacheEntry { login, answered_at: Instant::now(), expires_at }).login.clone()
+    }
+}
+
+/// Returns an environment variable, unless it is empty.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|it| !it.is_empty())
+}
+
+pub(super) fn client(url: &str) -> Result<Client, StoreError> {
+    http_client::builder(url, None, ProxyUse::ForHttps)
+        .and_then(|it| it.build().map_err(http_client::describe))
+        .map_err(StoreError::Unavailable)
+}
+
+/// Returns a response's status and body. A body that is not JSON is null.
+pub(in crate::upstream) async fn send(
+    request: RequestBuilder,
+) -> Result<(StatusCode, Value), StoreError> {
+    let unreachable = |why: String| StoreError::Unavailable(format!("cannot be reached ({why})"));
+    let response = request.send().await.map_err(http_client::describe).map_err(unreachable)?;
+    let status = response.status();
+    let body = http_client::read_body(response, ANSWER_BYTES_MAX).await.map_err(unreachable)?;
+    Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
+}
+
+/// Returns the error for a cloud provider's response without a secret. `code` is the provider's name for the error.
+pub(super) fn failure(status: StatusCode, code: &Value) -> StoreError {
+    let code =
+        code.as_str().filter(|it| it.len() <= 100 && it.bytes().all(|it| it.is_ascii_graphic()));
+    let reason =
+        format!("returned {status} ({})", code.unwrap_or("the response is not understood"));
+    match (status.as_u16(), code) {
+        (400 | 401 | 403 | 404, Some(code)) if !code.contains("Throttl") => {
+            StoreError::Refused(reason)
+        }
+        _ => StoreError::Unavailable(reason),
+    }
+}
