@@ -9,9 +9,10 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
 # A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf"
+KNOWN_SQL = "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c"
 EARLIER_SQL = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
-               "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028")
+               "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
+               "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
@@ -187,13 +188,12 @@ def take(index, data, leaf, beside, sources, settings, shapes):
     if kind == 6 and in_period:
         take_statement(r, index, at, source, seq, leaf, quoted)
     elif kind in shapes:
-        table, shape = shapes[kind]
-        *fields, last = r.read(shape)
+        table, (*fields, last) = shapes[kind][0], r.read(shapes[kind][1])
         insert(table, index, at, source, seq, in_period, *fields, quoted if table == "questions" and quoted is not None else last)
-        for role in r.read("*role")[0] if table == "role_lists" else ():
-            insert("roles", index, *role)
-        for role in r.read("number *text")[1] if data[0] == 7 else ():
-            insert("limited_roles", index, role)
+        more = [("roles", *role) for role in r.read("*role")[0]] if table == "role_lists" else []
+        more += [("limited_roles", role) for role in r.read("number *text")[1]] if data[0] == 7 else []
+        for name, *row in [("session_controls", *r.read("count count count byte texts"))] if data[0] == 8 else more:
+            insert(name, index, *row)
 
 
 def read_records(directory, setup, first, last, anchors):

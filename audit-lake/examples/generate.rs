@@ -117,6 +117,7 @@ impl Source {
         let mut framed = Vec::new();
         if n.is_multiple_of(SESSION) {
             let opened = SessionOpened {
+                controls: None,
                 session: session(n)?,
                 authentication: "token".into(),
                 tls: true,

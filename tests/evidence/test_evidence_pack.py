@@ -262,6 +262,11 @@ def test_evidence_packs_report_what_happened(data):
     evidence_documents.validate_oscal(pack)
     nist, _ = export("nist", clean, end, "", framework="nist-800-53")
     evidence_documents.validate_oscal(nist)
+    # The sample users have the default limits, no notice and no second factor.
+    cases, without_notice = results(nist)["login-notice"]
+    assert cases == len(without_notice) > 0 and "login-notice" not in found
+    assert (results(nist)["second-factor"], results(nist)["session-limits"]) == ((cases, without_notice), (cases, set()))
+    assert in_duckdb(nist)[1] == results(nist)
     own = ["--dormant-days", "30", "--leaver-hours", "4", "--review-days", "90", "--published-at", "https://trust.example/q2"]
     fedramp, _ = export("fedramp", clean, end, "", *own, framework="fedramp")
     evidence_documents.validate_oscal(fedramp)

@@ -51,6 +51,12 @@ wire_struct!(ServerSessions {
     opened_max,
     is_last,
 });
+wire_struct!(SessionControls {
+    idle_timeout_seconds,
+    max_session_seconds,
+    notice_sent,
+    login_methods
+});
 wire_struct!(LoginRole { name, superuser, valid_until });
 
 impl CanonicalCodec for ServerRoles {
@@ -129,15 +135,22 @@ impl CanonicalCodec for SessionProfile {
 
 impl CanonicalCodec for SessionOpened {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { session, authentication, tls, epoch } = self;
+        let Self { session, authentication, tls, epoch, controls } = self;
         session.put_common(out);
         authentication.put(out);
         tls.put(out);
         epoch.put(out);
-        session.delegation.iter().for_each(|delegation| delegation.put(out));
+        match controls {
+            None => session.delegation.iter().for_each(|delegation| delegation.put(out)),
+            Some(controls) => {
+                controls.put(out);
+                session.delegation.put(out);
+            }
+        }
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
+            controls: None,
             session: SessionProfile::take_common(reader)?,
             authentication: CanonicalCodec::take(reader)?,
             tls: CanonicalCodec::take(reader)?,
@@ -373,6 +386,10 @@ impl Record {
             }
             (RecordBody::SessionOpened(opened), DELEGATION_VERSION) => {
                 opened.session.delegation = Some(CanonicalCodec::take(&mut reader)?);
+            }
+            (RecordBody::SessionOpened(opened), SESSION_CONTROLS_VERSION) => {
+                opened.controls = Some(CanonicalCodec::take(&mut reader)?);
+                opened.session.delegation = CanonicalCodec::take(&mut reader)?;
             }
             (RecordBody::ServerRoles(list), LIMITED_ROLES_VERSION) => {
                 list.limited = CanonicalCodec::take(&mut reader)?;

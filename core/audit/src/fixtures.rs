@@ -207,14 +207,7 @@ fn body() -> impl Strategy<Value = RecordBody> {
             last,
             reason
         })),
-        (".*", any::<bool>(), session()).prop_map(|(authentication, tls, session)| {
-            RecordBody::SessionOpened(SessionOpened {
-                session,
-                authentication,
-                tls,
-                epoch: Epoch(1),
-            })
-        }),
+        session_opened(),
         (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
             let session = "s-1".parse().expect("id");
             RecordBody::SessionClosed(SessionClosed { session, reason, statements, duration_us })
@@ -253,4 +246,23 @@ pub(crate) fn record() -> impl Strategy<Value = Record> {
         at: Timestamp(at),
         body,
     })
+}
+
+fn session_opened() -> impl Strategy<Value = RecordBody> {
+    (".*", any::<(bool, Option<u64>)>(), session()).prop_map(
+        |(authentication, (tls, seconds), session)| {
+            RecordBody::SessionOpened(SessionOpened {
+                controls: seconds.map(|it| crate::record::SessionControls {
+                    idle_timeout_seconds: it,
+                    max_session_seconds: it / 2,
+                    notice_sent: tls,
+                    login_methods: vec![authentication.clone()],
+                }),
+                session,
+                authentication,
+                tls,
+                epoch: Epoch(1),
+            })
+        },
+    )
 }

@@ -12,7 +12,7 @@ use crate::facts::{DecisionInputs, RecordedFacts};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = LIMITED_ROLES_VERSION;
+pub const RECORD_VERSION: u8 = SESSION_CONTROLS_VERSION;
 
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
@@ -25,6 +25,8 @@ pub const DELEGATION_VERSION: u8 = 5;
 pub const DELEGATED_INPUTS_VERSION: u8 = 6;
 /// The version of a role list that names the edge's restricted role or writer role.
 pub const LIMITED_ROLES_VERSION: u8 = 7;
+/// The version of a session's start that has its time limits, its notice and its login methods.
+pub const SESSION_CONTROLS_VERSION: u8 = 8;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +86,9 @@ impl RecordBody {
                 if session.delegation.is_some() =>
             {
                 DELEGATED_INPUTS_VERSION
+            }
+            Self::SessionOpened(SessionOpened { controls: Some(_), .. }) => {
+                SESSION_CONTROLS_VERSION
             }
             Self::SessionOpened(SessionOpened { session, .. })
             | Self::Intent(Intent { session, .. })
@@ -393,6 +398,21 @@ pub struct SessionOpened {
     pub tls: bool,
     /// The epoch when the session started.
     pub epoch: Epoch,
+    /// The controls on a user's session. `None` for other principals, and if the lake cannot store them.
+    pub controls: Option<SessionControls>,
+}
+
+/// The facts about a session that auditors test for AC-8, AC-12 and IA-2.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionControls {
+    /// The idle timeout in seconds, or 0 for none.
+    pub idle_timeout_seconds: u64,
+    /// The longest duration in seconds, or 0 for none.
+    pub max_session_seconds: u64,
+    /// True if the client was sent a notice at login.
+    pub notice_sent: bool,
+    /// The `amr` values of the login at the identity provider (RFC 8176).
+    pub login_methods: Vec<String>,
 }
 
 /// The record of a session's end.

@@ -190,7 +190,12 @@ impl Evidence {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
             TestResult::new(check, &tables, has_evidence && doubts.is_empty())
         };
-        let results = CHECKS.iter().filter(can_run).map(outcome).collect();
+        let results = CHECKS
+            .iter()
+            .filter(can_run)
+            .filter(|it| checks::sessions::applies(it, setup.framework))
+            .map(outcome)
+            .collect();
         let not_shown = CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
             id: check.id,
             title: check.title,

@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn each_control_names_tests_that_there_are() {
         for (framework, count) in
-            [(Framework::Soc2, 9), (Framework::Nist80053, 28), (Framework::Fedramp, 12)]
+            [(Framework::Soc2, 9), (Framework::Nist80053, 32), (Framework::Fedramp, 12)]
         {
             let controls = framework.controls();
             assert_eq!(controls.shown.len(), count, "{framework:?}");

@@ -19,10 +19,10 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{FORMAT_4_COLUMNS, SHAPES};
+use crate::tables::{SHAPES, first_format};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 /// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
@@ -131,8 +131,7 @@ impl Manifest {
 
 fn tables(format: u32) -> serde_json::Value {
     let columns = |columns: &[(&str, &str)]| {
-        let columns =
-            columns.iter().filter(|(name, _)| format >= 4 || !FORMAT_4_COLUMNS.contains(name));
+        let columns = columns.iter().filter(|(name, _)| format >= first_format(name));
         columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
     };
     let table = |shape: &crate::tables::TableShape| {

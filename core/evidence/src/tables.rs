@@ -99,6 +99,9 @@ pub struct SessionRow {
     pub authentication: SharedStr,
     pub tls: Option<bool>,
     pub ended_at: Option<Moment>,
+    /// `None` before format 6.
+    #[serde(flatten)]
+    pub controls: Option<crate::checks::sessions::SessionControlColumns>,
 }
 
 /// A failed login.
@@ -289,8 +292,18 @@ const TEXT: &str = "VARCHAR";
 const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
-/// The columns that format 4 added.
-pub(crate) const FORMAT_4_COLUMNS: [&str; 2] = ["confirmation_only", "protected"];
+/// Returns the format that added a column.
+pub(crate) fn first_format(column: &str) -> u32 {
+    match column {
+        "confirmation_only" | "protected" => 4,
+        "idle_timeout_seconds"
+        | "max_session_seconds"
+        | "overrun_seconds"
+        | "notice_sent"
+        | "login_methods" => 6,
+        _ => 1,
+    }
+}
 
 /// The schemas of all tables, in presentation order.
 pub const SHAPES: &[TableShape] = &[
@@ -362,6 +375,11 @@ pub const SHAPES: &[TableShape] = &[
             ("authentication", TEXT),
             ("tls", FLAG),
             ("ended_at", TIME),
+            ("idle_timeout_seconds", NUMBER),
+            ("max_session_seconds", NUMBER),
+            ("overrun_seconds", NUMBER),
+            ("notice_sent", FLAG),
+            ("login_methods", TEXT),
         ],
     },
     TableShape {

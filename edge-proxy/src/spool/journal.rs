@@ -194,7 +194,10 @@ impl SpoolJournal {
     }
 
     /// Records that a session opened.
-    pub fn opened(&self, at: Timestamp, opened: SessionOpened) {
+    pub fn opened(&self, at: Timestamp, mut opened: SessionOpened) {
+        opened.controls.take_if(|_| {
+            self.common.spool.lake_takes() < writ_audit::record::SESSION_CONTROLS_VERSION
+        });
         self.write(at, RecordBody::SessionOpened(opened));
     }
 

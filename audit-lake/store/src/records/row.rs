@@ -274,7 +274,7 @@ impl RecordRow {
     }
 
     fn session_opened(&mut self, body: &SessionOpened) {
-        let SessionOpened { session, authentication, tls, epoch } = body;
+        let SessionOpened { session, authentication, tls, epoch, controls: _ } = body;
         self.session(session);
         self.authentication = Some(authentication.clone());
         self.tls = Some(*tls);

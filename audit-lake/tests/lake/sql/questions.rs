@@ -232,6 +232,7 @@ pub async fn fill(lake: &Lake) {
     for who in ["user:dana", "user:lee", "agent:bot"] {
         let ran = all.iter().find(|ran| ran.who == who).expect("one of them");
         let opened = SessionOpened {
+            controls: None,
             session: session(ran),
             authentication: "token".into(),
             tls: true,

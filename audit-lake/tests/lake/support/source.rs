@@ -119,7 +119,13 @@ pub fn outcome(id: &str, sqlstate: Option<&str>) -> RecordBody {
 
 pub fn opened() -> RecordBody {
     let (session, authentication) = (session(), "token".to_owned());
-    RecordBody::SessionOpened(SessionOpened { session, authentication, tls: true, epoch: Epoch(7) })
+    RecordBody::SessionOpened(SessionOpened {
+        controls: None,
+        session,
+        authentication,
+        tls: true,
+        epoch: Epoch(7),
+    })
 }
 
 pub fn closed() -> RecordBody {

@@ -45,6 +45,9 @@ INSERT INTO kinds VALUES
     ('self-granted', 'exception', 'account_changes'),
     ('named-actor', 'exception', 'statements'),
     ('encrypted', 'exception', 'sessions'),
+    ('second-factor', 'exception', 'sessions'),
+    ('session-limits', 'exception', 'sessions'),
+    ('login-notice', 'exception', 'sessions'),
     ('unmasked-reads', 'review', 'access'),
     ('break-glass', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
@@ -54,6 +57,9 @@ INSERT INTO kinds VALUES
     ('no-other-way-in', 'review', 'server_roles'),
     ('refused-commands', 'review', 'refused_commands'),
     ('log-readers', 'review', 'record_reads');
+-- SOC 2 prescribes none of these.
+DELETE FROM kinds WHERE id IN ('second-factor', 'session-limits', 'login-notice') AND (SELECT framework FROM pack) = 'soc2';
+DELETE FROM found WHERE id NOT IN (SELECT id FROM kinds);
 
 -- The items of each test for the whole period, numbered.
 CREATE TABLE items AS SELECT id, item, row_number() OVER (PARTITION BY id ORDER BY item) AS n FROM found WHERE day IS NULL;

@@ -78,6 +78,8 @@ INSERT INTO shapes VALUES
 CREATE TABLE roles (lake_index, role, superuser, valid_until);
 -- The restricted role and the writer role of the edge that wrote a role list.
 CREATE TABLE limited_roles (lake_index, role);
+-- The controls on a user's session.
+CREATE TABLE session_controls (lake_index INTEGER PRIMARY KEY, epoch, idle_timeout, max_session, notice_sent, login_methods);
 
 -- The statements in the period, with the leaf hashes used for sampling, and the columns that each accessed.
 CREATE TABLE statements (lake_index INTEGER PRIMARY KEY, time, statement_id, actor_user, environment, database, effect, source, seq, actor_kind,

@@ -11,9 +11,13 @@ SELECT time, lake_index, session_id, actor_user, environment, database, authenti
                       WHERE other.session_id = s.session_id AND other.in_period
                         AND other.lake_index > s.lake_index AND other.lake_index < c.lake_index)
     ORDER BY c.lake_index LIMIT 1
-) AS ended_at
-FROM sessions_opened s
+) AS ended_at, min(idle_timeout, 2147483647) AS idle_timeout_seconds, min(max_session, 2147483647) AS max_session_seconds,
+    NULL AS overrun_seconds, notice_sent, login_methods
+FROM sessions_opened s LEFT JOIN session_controls USING (lake_index)
 WHERE in_period;
+
+UPDATE sessions SET overrun_seconds = max((us(ended_at) - us(time)) / 1000000 - max_session_seconds, 0)
+WHERE ended_at IS NOT NULL AND max_session_seconds > 0;
 
 CREATE INDEX sessions_by_time ON sessions (time, lake_index);
 CREATE INDEX sessions_by_id ON sessions (session_id);

@@ -56,6 +56,7 @@ impl<'s> SessionFold<'s> {
             authentication: names.get(&opened.authentication),
             tls: Some(opened.tls),
             ended_at: None,
+            controls: Some(opened.controls.as_ref().map(Into::into).unwrap_or_default()),
         };
         self.open.insert(row.session_id.clone(), self.rows.len());
         self.rows.push(row);
@@ -65,6 +66,7 @@ impl<'s> SessionFold<'s> {
         let row = self.open.remove(session.as_str());
         if let Some(row) = row.and_then(|row| self.rows.get_mut(row)) {
             row.ended_at = Some(at);
+            row.controls.iter_mut().for_each(|it| it.ended_after(at.since(row.time) / 1_000_000));
         }
     }
 

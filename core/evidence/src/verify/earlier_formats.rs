@@ -15,18 +15,26 @@ use crate::evidence::{Evidence, RESULTS};
 use crate::pack::{MANIFEST, Manifest};
 use crate::tables::PopulationTables;
 
-/// The digests of the SQL of formats 1 to 4. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 4] = [
+/// The digests of the SQL of formats 1 to 5. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 5] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
     "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
     "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
+    "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf",
 ];
-/// The files that were added after format 1, with the format that added each.
-const ADDED_FILES: [(&str, u32); 3] =
-    [("documents/tests.json", 2), ("queries/break-glass.sql", 3), ("queries/observe-mode.sql", 3)];
-/// The tests that format 3 added.
-const ADDED_TESTS: [&str; 2] = ["break-glass", "observe-mode"];
+
+/// Returns the format that added a file.
+fn first_format(file: &str) -> u32 {
+    match file {
+        "documents/tests.json" => 2,
+        "queries/break-glass.sql" | "queries/observe-mode.sql" => 3,
+        "queries/second-factor.sql" | "queries/session-limits.sql" | "queries/login-notice.sql" => {
+            6
+        }
+        _ => 1,
+    }
+}
 
 #[derive(Deserialize)]
 struct StoredResults {
@@ -46,6 +54,10 @@ fn is_sql(name: &str) -> bool {
 
 /// Removes the columns that `format` did not have, so that the tables and the test results are those of that format.
 pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
+    // A session with controls cannot be in an earlier format. Keeping them makes the verification fail.
+    for row in &mut tables.sessions {
+        row.controls.take_if(|it| format < 6 && it.notice_sent.is_none());
+    }
     if format < 4 {
         tables.approvals.iter_mut().for_each(|row| row.confirmation_only = None);
         tables.statements.iter_mut().for_each(|row| row.protected = None);
@@ -77,8 +89,7 @@ pub(super) fn verify(
         }
     }
     let is_population = |name: &String| name.starts_with("populations/");
-    let is_newer =
-        |name: &String| ADDED_FILES.iter().any(|(file, since)| file == name && since > format);
+    let is_newer = |name: &String| first_format(name) > *format;
     for name in names.iter().filter(|name| !is_population(name) && !is_newer(name)) {
         if !listed.iter().any(|file| file.name == *name) {
             verdict.add(name, "file is missing");
@@ -98,10 +109,9 @@ fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bo
     };
     // A pack that has items for the added test cannot be in an earlier format.
     let expected = || {
-        evidence
-            .results
-            .iter()
-            .filter(|test| format >= 3 || !ADDED_TESTS.contains(&test.id) || test.found.cases > 0)
+        evidence.results.iter().filter(|test| {
+            format >= first_format(&format!("queries/{}.sql", test.id)) || test.found.cases > 0
+        })
     };
     stored.tests.len() == expected().count()
         && stored.tests.iter().zip(expected()).all(|(stored, test)| {

@@ -70,7 +70,7 @@ fn only_the_script_re_creates_format_1_documents_and_writ_says_so() {
 #[test]
 fn a_current_pack_cannot_pass_as_format_1() {
     let mut pack = Pack::quarter(false).0;
-    let manifest = pack.text("manifest.json").replace("\"format\": 5", "\"format\": 1");
+    let manifest = pack.text("manifest.json").replace("\"format\": 6", "\"format\": 1");
     pack.put("manifest.json", &manifest);
     pack.list_anew();
     found("a downgrade", &pack, "manifest.json", "not those of format 1");

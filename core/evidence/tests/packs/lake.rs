@@ -180,7 +180,13 @@ impl Lake {
         if let Some((counted, opened)) = &mut self.counts {
             (*counted, *opened) = (*counted + 1, *opened + 1);
         }
-        let opened = SessionOpened { session, authentication, tls, epoch: Epoch(7) };
+        let controls = user.starts_with("user:").then(|| writ_audit::record::SessionControls {
+            idle_timeout_seconds: if tls { 900 } else { 0 },
+            max_session_seconds: 43_200,
+            notice_sent: tls,
+            login_methods: ["pwd", if tls { "otp" } else { "pin" }].map(str::to_owned).into(),
+        });
+        let opened = SessionOpened { session, authentication, tls, epoch: Epoch(7), controls };
         self.record(EDGE, RecordBody::SessionOpened(opened));
     }
 

@@ -35,8 +35,8 @@ fn each_field_is_of_its_kind() {
         hex::encode(Sha256::digest(&whole.0[RECORDS]))
     );
     for (old, new) in [
-        ("\"format\": 5", "\"format\": 7"),
-        ("\"format\": 5,", "\"format\": 5,\n  \"attested_by\": \"us\","),
+        ("\"format\": 6", "\"format\": 7"),
+        ("\"format\": 6,", "\"format\": 6,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
         ("\"Acme, Inc.\"", "\"\""),

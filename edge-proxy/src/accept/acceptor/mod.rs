@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::SessionProfile;
-use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
+use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, SessionOpened};
 use writ_edge_core::auth::scram;
 use writ_edge_core::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
@@ -273,9 +273,16 @@ impl ClientAcceptor {
         let (epoch, tls) = (gate.state().config.epoch, origin.is_tls);
         let authentication = proven.method().as_str().to_owned();
         login.opened(&profile, &authentication, tls);
-        self.shared
-            .journal
-            .opened(at, SessionOpened { session: profile.clone(), authentication, tls, epoch });
+        self.shared.journal.opened(
+            at,
+            SessionOpened {
+                session: profile.clone(),
+                authentication,
+                tls,
+                epoch,
+                controls: recorded_controls(&terms, &proven),
+            },
+        );
         self.count_login(&login);
         let encoding = client_encoding(&greeted.parameters);
         let login_kind = gate.login();
@@ -515,6 +522,25 @@ impl ClientAcceptor {
             )
         })
     }
+}
+
+/// Returns the controls on a user's session, for its audit record. A deployment is a program's session.
+fn recorded_controls(
+    terms: &writ_model::limits::SessionTerms,
+    proven: &VerifiedIdentity,
+) -> Option<SessionControls> {
+    let [idle_timeout_seconds, max_session_seconds] =
+        [terms.idle_timeout, terms.max_session].map(|it| it.map_or(0, |it| it.0.div_ceil(1_000)));
+    // The pack lists them with commas.
+    let methods =
+        proven.authentication().into_iter().flat_map(|it| &it.amr).filter(|it| !it.contains(','));
+    (proven.principal().kind() == writ_model::PrincipalKind::User && proven.delegation().is_none())
+        .then(|| SessionControls {
+            idle_timeout_seconds,
+            max_session_seconds,
+            notice_sent: !terms.notices.is_empty(),
+            login_methods: methods.cloned().collect(),
+        })
 }
 
 fn tls_only() -> ClientRefusal {

@@ -1,6 +1,8 @@
 //! The audit tests, each implemented in SQL and in Rust so that results can be reproduced without a database.
 //! `tests/packs/known.rs` checks them against known answers.
 
+pub mod sessions;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::LazyLock;
 
@@ -61,7 +63,7 @@ pub struct TestDescription {
 }
 
 static DESCRIPTIONS: LazyLock<BTreeMap<&str, TestDescription>> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("../data/documents/tests.json")).unwrap_or_default()
+    serde_json::from_str(include_str!("../../data/documents/tests.json")).unwrap_or_default()
 });
 
 impl TestDefinition {
@@ -449,21 +451,10 @@ pub const CHECKS: &[TestDefinition] = &[
             among(&tables.statements, forwarded, |row| id_of(row).filter(|_| nobody(row)))
         },
     },
-    TestDefinition {
-        id: "encrypted",
-        kind: TestKind::Exception,
-        title: "Client connections are encrypted",
-        population: "sessions",
-        cases: "SELECT count(*) AS cases FROM sessions",
-        sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE",
-        run: |tables| {
-            among(
-                &tables.sessions,
-                |_| true,
-                |row| (row.tls != Some(true)).then(|| row.session_id.to_string()),
-            )
-        },
-    },
+    sessions::ENCRYPTED,
+    sessions::SECOND_FACTOR,
+    sessions::TIME_LIMITS,
+    sessions::NOTICE,
     TestDefinition {
         id: "unmasked-reads",
         kind: TestKind::Review,

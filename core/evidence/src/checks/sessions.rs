@@ -1,0 +1,115 @@
+//! The tests of client sessions.
+
+use serde::{Deserialize, Serialize};
+use writ_audit::record::SessionControls;
+
+use super::{TestDefinition, TestFindings, TestKind, among, meet};
+use crate::framework::Framework;
+use crate::tables::{PopulationTables, SessionRow};
+
+/// The controls on a user's session. All are NULL for other sessions. A limit of 0 means none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct SessionControlColumns {
+    pub idle_timeout_seconds: Option<i64>,
+    pub max_session_seconds: Option<i64>,
+    /// The time by which a session that has ended exceeded its limit.
+    pub overrun_seconds: Option<i64>,
+    pub notice_sent: Option<bool>,
+    /// The identity provider's `amr` values, separated by commas.
+    pub login_methods: Option<String>,
+}
+
+impl From<&SessionControls> for SessionControlColumns {
+    fn from(controls: &SessionControls) -> Self {
+        let seconds = |it: u64| Some(i64::from(i32::try_from(it).unwrap_or(i32::MAX)));
+        Self {
+            idle_timeout_seconds: seconds(controls.idle_timeout_seconds),
+            max_session_seconds: seconds(controls.max_session_seconds),
+            overrun_seconds: None,
+            notice_sent: Some(controls.notice_sent),
+            login_methods: Some(controls.login_methods.join(",")),
+        }
+    }
+}
+
+impl SessionControlColumns {
+    pub(crate) fn ended_after(&mut self, seconds: i64) {
+        self.overrun_seconds =
+            self.max_session_seconds.filter(|it| *it > 0).map(|limit| (seconds - limit).max(0));
+    }
+}
+
+const USER_SESSIONS: &str = "SELECT count(*) AS cases FROM sessions WHERE notice_sent IS NOT NULL";
+
+fn among_users(
+    tables: &PopulationTables,
+    fails: fn(&SessionControlColumns) -> bool,
+) -> TestFindings {
+    let is_case = |row: &SessionRow| row.controls.iter().any(|it| it.notice_sent.is_some());
+    among(&tables.sessions, is_case, |row| {
+        row.controls.iter().any(fails).then(|| row.session_id.to_string())
+    })
+}
+
+pub(super) const ENCRYPTED: TestDefinition = TestDefinition {
+    id: "encrypted",
+    kind: TestKind::Exception,
+    title: "Client connections are encrypted",
+    population: "sessions",
+    cases: "SELECT count(*) AS cases FROM sessions",
+    sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE",
+    run: |tables| {
+        among(
+            &tables.sessions,
+            |_| true,
+            |row| (row.tls != Some(true)).then(|| row.session_id.to_string()),
+        )
+    },
+};
+
+pub(super) const SECOND_FACTOR: TestDefinition = TestDefinition {
+    id: "second-factor",
+    kind: TestKind::Exception,
+    title: "Users log in with a second factor",
+    population: "sessions",
+    cases: USER_SESSIONS,
+    sql: "SELECT session_id AS item FROM sessions WHERE notice_sent IS NOT NULL AND NOT array_has_any(string_to_array(login_methods, ','), string_to_array('mfa', ',')) AND NOT (array_has_any(string_to_array(login_methods, ','), string_to_array('pwd,pin,fpt,face', ',')) AND array_has_any(string_to_array(login_methods, ','), string_to_array('otp,hwk,swk,sc,sms,tel', ',')))",
+    run: |tables| {
+        among_users(tables, |it| {
+            let has = |any| meet(it.login_methods.as_deref().unwrap_or_default(), any);
+            !(has("mfa") || (has("pwd,pin,fpt,face") && has("otp,hwk,swk,sc,sms,tel")))
+        })
+    },
+};
+
+pub(super) const TIME_LIMITS: TestDefinition = TestDefinition {
+    id: "session-limits",
+    kind: TestKind::Exception,
+    title: "User sessions end automatically",
+    population: "sessions",
+    cases: USER_SESSIONS,
+    sql: "SELECT session_id AS item FROM sessions WHERE idle_timeout_seconds = 0 OR max_session_seconds = 0 OR overrun_seconds > 60",
+    run: |tables| {
+        among_users(tables, |it| {
+            [it.idle_timeout_seconds, it.max_session_seconds].contains(&Some(0))
+                || it.overrun_seconds > Some(60)
+        })
+    },
+};
+
+pub(super) const NOTICE: TestDefinition = TestDefinition {
+    id: "login-notice",
+    kind: TestKind::Exception,
+    title: "Users get a notice at login",
+    population: "sessions",
+    cases: USER_SESSIONS,
+    sql: "SELECT session_id AS item FROM sessions WHERE notice_sent = FALSE",
+    run: |tables| among_users(tables, |it| it.notice_sent == Some(false)),
+};
+
+/// Returns false for a test whose control `framework` does not have. SOC 2 prescribes none of these three.
+pub(crate) fn applies(test: &TestDefinition, framework: Framework) -> bool {
+    framework != Framework::Soc2
+        || ![SECOND_FACTOR.id, TIME_LIMITS.id, NOTICE.id].contains(&test.id)
+}
