@@ -7,4 +7,8 @@ fn main() {
     if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
         println!("cargo::rustc-link-arg=-Wl,--allow-multiple-definition");
     }
+    // The main thread gets 1 MiB by default, and it parses SQL and policies.
+    if std::env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|it| it == "msvc") {
+        println!("cargo::rustc-link-arg=/STACK:16777216");
+    }
 }

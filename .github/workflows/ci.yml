@@ -13,7 +13,7 @@ defaults:
   run:
     shell: bash
 
-# Both jobs run in Debian 12, so that the artifacts need no newer C library than it has.
+# The Linux jobs run in Debian 12, so that the artifacts need no newer C library than it has.
 jobs:
   test:
     runs-on: ubuntu-24.04
@@ -36,9 +36,13 @@ jobs:
           restore-keys: test-${{ hashFiles('Cargo.lock') }}-
       - run: .ci/run
 
+  client:
+    if: github.ref_type == 'tag'
+    uses: ./.github/workflows/client.yml
+
   release:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [test, client]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -68,6 +72,17 @@ jobs:
           tar -C deploy/helm -czf "target/artifacts/writ-chart-${GITHUB_REF_NAME#v}.tgz" writ
           cd target/artifacts
           sha256sum writ-chart-*.tgz >>SHA256SUMS
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: client-*
+          merge-multiple: true
+          path: target/artifacts
+      - name: Add the clients and the Homebrew formula
+        run: |
+          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
+          deploy/client/formula "${GITHUB_REF_NAME#v}" target/artifacts "$url" >target/artifacts/writ.rb
+          cd target/artifacts
+          sha256sum writ-client-* writ.rb >>SHA256SUMS
       - uses: actions/attest-build-provenance@v3
         with:
           subject-checksums: target/artifacts/SHA256SUMS

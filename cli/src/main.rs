@@ -1,10 +1,19 @@
 //! The `writ` binary. It parses the command line and runs a client command or a plane. The planes
 //! are implemented in their own crates.
+#![cfg_attr(
+    not(feature = "server"),
+    allow(
+        dead_code,
+        unused_imports,
+        reason = "a client parses the servers' commands, and refuses them"
+    )
+)]
 
 mod apply;
 mod args;
 mod client;
 mod commands;
+#[cfg(feature = "server")]
 mod dev;
 mod doctor;
 mod failure;
@@ -22,7 +31,6 @@ mod token_exchange;
 use std::process::ExitCode;
 
 use clap::Parser;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::args::{Cli, Command};
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -35,8 +43,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Stack size of each worker thread, in bytes. Parsing and planning deeply nested SQL needs a large
 /// stack.
 const WORKER_STACK_BYTES: usize = 16 * 1024 * 1024;
-/// The umask that makes data directories and their files private to their owner.
-const OTHERS: u32 = 0o077;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -44,12 +50,8 @@ fn main() -> ExitCode {
         eprintln!("writ: {failure}");
         return ExitCode::from(failure.code());
     }
-    if cli.command.is_server() {
-        open_all_files_allowed();
-    }
-    if cli.command.keeps_data() {
-        rustix::process::umask(rustix::fs::Mode::from_raw_mode(OTHERS));
-    }
+    #[cfg(feature = "server")]
+    prepare_server(&cli.command);
     // An error means that another library has already installed the provider, which is fine.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let outcome = match runtime(&cli.command).build() {
@@ -66,12 +68,18 @@ fn main() -> ExitCode {
     }
 }
 
-/// Raises the soft limit on file descriptors to the hard limit. Each connection needs one, and a
-/// service starts with only 1,024.
-fn open_all_files_allowed() {
-    let limit = getrlimit(Resource::Nofile);
-    // On failure, the previous limit stays in effect.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+/// Sets the limits and the umask of a server's process.
+#[cfg(feature = "server")]
+fn prepare_server(command: &Command) {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+    if command.is_server() {
+        // Each connection needs a file descriptor, and a service starts with only 1,024. On failure, that limit stays.
+        let limit = getrlimit(Resource::Nofile);
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    }
+    if command.keeps_data() {
+        umask(rustix::fs::Mode::from_raw_mode(0o077));
+    }
 }
 
 fn runtime(command: &Command) -> tokio::runtime::Builder {
@@ -98,12 +106,16 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Edge(edge) => planes::run_edge(&edge).await,
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
         Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
+        #[cfg(not(feature = "server"))]
+        Command::Init(_) | Command::Dev(_) => Err(planes::client_only()),
+        #[cfg(feature = "server")]
         Command::Init(init) => setup::init::run(&settings, &init).await,
-        Command::Join(join) => setup::join::run(&settings, join).await,
+        Command::Join(join) => setup::join(&settings, join).await,
         Command::Apply(apply) => apply::run(&settings, &apply).await,
         Command::Doctor => Ok(doctor::run(&settings).await),
         Command::Health { address } => doctor::machine::health(address).await,
         Command::ManPages { directory } => commands::completions::write_man_pages(&directory),
+        #[cfg(feature = "server")]
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::auth::login(&settings, &login).await,
         Command::Logout => commands::auth::logout(&settings).await,

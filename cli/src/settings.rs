@@ -1,7 +1,6 @@
 //! Client settings: the control plane's address and the user's credentials. Flags take precedence
 //! over `WRIT_*` variables, which take precedence over the saved login.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -107,7 +106,7 @@ pub(crate) fn stored_path() -> Option<PathBuf> {
     let base = std::env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|base| base.is_absolute())
-        .or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config")))?;
+        .or_else(writ_node::platform::config_home)?;
     Some(base.join("writ/login.toml"))
 }
 
@@ -293,8 +292,7 @@ fn given_token(connection: &GlobalOptions) -> Option<String> {
 
 /// Reads a file, and fails if anyone but its owner has access to it.
 fn private_text(path: &Path) -> Result<String> {
-    let mode = std::fs::metadata(path).map_err(|error| file(path, error))?.permissions().mode();
-    if mode & 0o077 != 0 {
+    if writ_node::platform::is_open_to_others(path).map_err(|error| file(path, error))? {
         let path = path.display();
         return Err(Failure::usage(format!("others can read {path}; run `chmod 600 {path}`")));
     }
@@ -304,7 +302,7 @@ fn private_text(path: &Path) -> Result<String> {
 
 fn missing(what: &str, variable: &str, flag: &str) -> Failure {
     Failure::usage(format!(
-        "no {what} is configured: set {variable}, pass {flag}, or run `writ login`"
+        "no {what} is configured: set {variable}, pass {flag}, or run `writ login` (on a new machine, `writ join`)"
     ))
 }
 
@@ -359,6 +357,8 @@ pub(crate) fn payload<T: serde::de::DeserializeOwned>(token: &str) -> Option<T> 
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

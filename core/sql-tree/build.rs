@@ -56,12 +56,17 @@ fn library() -> PathBuf {
 }
 
 fn bindings(library: &Path, out: &Path) {
-    let includes = ["", "src", "src/postgres/include"];
+    let mut includes = vec!["", "src", "src/postgres/include"];
+    let target = env::var("TARGET").expect("cargo sets TARGET");
+    includes.extend(target.contains("windows").then_some("src/postgres/include/port/win32"));
+    includes.extend(target.contains("msvc").then_some("src/postgres/include/port/win32_msvc"));
     let text: String = HEADERS.iter().map(|h| format!("#include \"{h}\"\n")).collect();
     bindgen::Builder::default()
         .header_contents("tree.h", &text)
         .clang_args(includes.iter().map(|i| format!("-I{}", library.join(i).display())))
-        .allowlist_file(".*/nodes/(parsenodes|primnodes|value|nodes|pg_list|lockoptions)\\.h")
+        .allowlist_file(
+            r".*[/\\]nodes[/\\](parsenodes|primnodes|value|nodes|pg_list|lockoptions)\.h",
+        )
         .allowlist_type("PgQuery(Error|InternalParsetreeAndError|Protobuf|DeparseResult)")
         .allowlist_var("PG_VERSION_NUM")
         .allowlist_type("MemoryContext")

@@ -1,8 +1,7 @@
 //! Atomic and durable file writes. After a crash, a file has either its old or its new contents.
 
-use std::fs::{self, File, Permissions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use tempfile::NamedTempFile;
@@ -55,7 +54,7 @@ pub fn directory_of(path: &Path) -> &Path {
 }
 
 fn sync_directory_of(path: &Path) -> io::Result<()> {
-    File::open(directory_of(path))?.sync_all()
+    crate::platform::sync_directory(directory_of(path))
 }
 
 /// A file that is written under a random name, and gets its real name once it is complete. Dropping
@@ -71,7 +70,10 @@ impl PendingFile {
             FileAccess::Shared => 0o666,
         };
         let mut builder = tempfile::Builder::new();
-        builder.prefix(".writ-").suffix(TEMPORARY_SUFFIX).permissions(Permissions::from_mode(mode));
+        builder.prefix(".writ-").suffix(TEMPORARY_SUFFIX);
+        if let Some(permissions) = crate::platform::permissions(mode) {
+            builder.permissions(permissions);
+        }
         builder.tempfile_in(directory).map(Self)
     }
 
@@ -108,6 +110,8 @@ impl Write for PendingFile {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn names(directory: &Path) -> Vec<String> {

@@ -1,24 +1,20 @@
 //! Data directories. They contain keys, statements and bind values, so only their owner may access
 //! them.
 
-use std::fs::{self, DirBuilder, Permissions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
+use std::{fs, io};
 
-/// The mode that gives access to the owner only.
-const PRIVATE_MODE: u32 = 0o700;
-/// The permission bits of the group and other users.
-const OTHERS: u32 = 0o077;
+use crate::platform;
 
 /// Creates a directory that only its owner can access, or restricts an existing one. This also
 /// protects its contents, whatever their own modes.
 pub fn private_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(path)?;
-    if fs::metadata(path)?.permissions().mode() & OTHERS == 0 {
+    platform::create_private_directory(path)?;
+    let (true, Some(private)) = (platform::is_open_to_others(path)?, platform::permissions(0o700))
+    else {
         return Ok(());
-    }
-    match fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE)) {
+    };
+    match fs::set_permissions(path, private) {
         // A writable volume may belong to another user. That works, so only warn.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let path = path.display();
@@ -33,6 +29,8 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn mode(path: &Path) -> u32 {
@@ -46,7 +44,7 @@ mod tests {
         private_directory(&path).expect("made");
         assert_eq!(mode(&path), 0o700);
         // One from before.
-        fs::set_permissions(&path, Permissions::from_mode(0o755)).expect("opened");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("opened");
         fs::write(path.join("kept"), "x").expect("a file");
         private_directory(&path).expect("closed");
         assert_eq!(mode(&path), 0o700);

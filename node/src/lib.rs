@@ -21,6 +21,7 @@ pub mod key_proof;
 mod last_contact;
 pub mod metrics_port;
 pub mod peer;
+pub mod platform;
 pub mod preface_timeout;
 mod removal;
 pub mod text_diff;

@@ -59,6 +59,8 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
     ("tests/setup/", &[Lane::Control, Lane::Lake]),
+    ("deploy/client/", &[Lane::Control]),
+    ("tests/release/test_client.py", &[Lane::Control]),
     // Only tests/release uses these, and it is too slow for a lane.
     ("tests/release/", &[]),
     ("deploy/debian/", &[]),

@@ -30,6 +30,7 @@ const FEATURE_BUILDS: &str = "\
 trap 'cargo build --quiet --workspace' EXIT
 for feature in '' writ/control-plane writ/edge writ/lake; do
   nice -n 19 cargo build --quiet --workspace --bin writ --no-default-features --features \"$feature\"
+  [ -n \"$feature\" ] || deploy/client/smoke-test \"$CARGO_TARGET_DIR/debug/writ\"
 done";
 
 /// The instruction count needs an optimized build, for which Clippy's driver would generate other code.

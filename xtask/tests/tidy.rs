@@ -351,6 +351,38 @@ fn sources() -> Vec<(String, String)> {
 }
 
 #[test]
+fn the_client_depends_on_the_operating_system_in_one_module() {
+    let client =
+        ["cli/src/", "node/src/", "core/", "proto/", "edge-proxy/mcp/", "audit-lake/client/"];
+    let others = [
+        "node/src/platform/",
+        "core/testkit/",
+        "cli/src/dev/",
+        "cli/src/setup/machine.rs",
+        "cli/src/planes/lake.rs",
+        "cli/src/planes/sd_notify.rs",
+        "cli/src/commands/harden/apply.rs",
+    ];
+    let is_in = |path: &str, all: &[&str]| all.iter().any(|it| path.starts_with(it));
+    for (path, text) in sources()
+        .into_iter()
+        .filter(|(it, _)| it.contains("/src/") && is_in(it, &client) && !is_in(it, &others))
+    {
+        // Leave out each top-level item that needs a feature or is a test.
+        let items = text.split("\n}\n").filter(|it| {
+            !it.contains("\n#[cfg(test)]\nmod")
+                && !it.contains("\")]\nfn")
+                && !it.contains("\")]\npub(crate) fn")
+        });
+        let code: String = items.collect();
+        let found = ["std::os::", "rustix::", "libc::", "signal::unix", "\"/proc/"]
+            .into_iter()
+            .find(|it| code.contains(it));
+        assert_eq!(found, None, "{path}: move this to writ_node::platform");
+    }
+}
+
+#[test]
 fn directories_are_small() {
     let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
     for path in files(Path::new("")) {

@@ -61,7 +61,7 @@ pub(crate) struct AddChannel {
     /// Only this kind of event; repeat for more
     ///
     /// The kinds are approval.requested, approval.decided, approval.expired, approval.cancelled,
-    /// edge.silent, edge.recovered and audit.gap.
+    /// confirmation.requested, access.emergency, two_administrators.changed, edge.silent, edge.recovered and audit.gap.
     #[arg(long, value_name = "KIND")]
     pub(crate) event: Vec<String>,
     /// Allow a private or loopback address, and http://

@@ -56,7 +56,7 @@ pub(crate) enum ClusterCommand {
         /// It also voids all unused invitations and join tokens.
         #[arg(long, conflicts_with = "overlap")]
         finish: bool,
-        /// Rotate a CA from an earlier version, although some clients will need the new ca.pem
+        /// Rotate the CA even if some clients will need the new ca.pem
         #[arg(long, conflicts_with = "finish")]
         force: bool,
     },

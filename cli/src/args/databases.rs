@@ -71,7 +71,7 @@ pub(crate) struct HardenArgs {
     ///
     /// This connects to the database directly. The first run ends the database's open sessions. A password file
     /// that does not exist is created. A variable or a Vault secret must exist already. For Vault, set
-    /// VAULT_ADDR and run `vault login`.
+    /// VAULT_ADDR and run `vault login`. The edge's credential_sources and credential_hosts apply.
     #[arg(long)]
     pub(crate) apply: bool,
     /// The edge's credentials_dir, for the new password files [default: that of the main login's file]

@@ -75,8 +75,9 @@ pub(super) async fn check(report: &mut Report) -> bool {
                 continue;
             }
         };
-        if let Some(free) =
-            layout::free_bytes(&data_dir).ok().filter(|free| *free < 4 * FREE_BYTES_MIN)
+        if let Some(free) = writ_node::platform::free_bytes(&data_dir)
+            .ok()
+            .filter(|free| *free < 4 * FREE_BYTES_MIN)
         {
             report.fail(
                 CHECK,

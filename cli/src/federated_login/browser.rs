@@ -121,9 +121,8 @@ fn page(title: &'static str, text: &'static str) -> Html<String> {
 /// Opens `url` with `$BROWSER` or the desktop's default browser. A failure is ignored, because the
 /// URL has been printed.
 pub(crate) fn open(url: &str) {
-    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let program = std::env::var_os("BROWSER").unwrap_or_else(|| default.into());
-    let mut command = tokio::process::Command::new(program);
+    let mut command = std::env::var_os("BROWSER")
+        .map_or_else(writ_node::platform::browser, tokio::process::Command::new);
     let _ =
         command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
 }

@@ -83,6 +83,7 @@ pub(crate) async fn join(
     settings: &ClientSettings,
     config: &ControlPlaneFile,
 ) -> Result<CommandOutcome> {
+    #[cfg(feature = "server")]
     crate::setup::layout::check_owner(&config.data_dir)?;
     let id =
         join_as_learner(settings, config, &crate::commands::auth::paste("join token")?).await?;

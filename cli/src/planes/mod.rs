@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use tokio::signal::unix::{SignalKind, signal};
 use writ_model::PrincipalId;
 
 use crate::args::{EdgeServerArgs, LakeArgs, LakeCommand, Plane};
@@ -19,10 +18,13 @@ mod http_options;
 pub(crate) mod lake;
 pub(crate) mod members;
 mod options;
+#[cfg(feature = "server")]
 mod sd_notify;
 mod startup;
 mod workload;
 
+#[cfg(feature = "edge")]
+pub(crate) use config_file::CredentialLists;
 pub(crate) use config_file::{load, load_or_standard};
 pub(crate) use http_options::is_secure;
 pub(crate) use options::{
@@ -57,6 +59,9 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
     let config = args.server.config.as_deref();
     let mut file: EdgeFile = load_or_standard(config)?;
     if args.reload {
+        #[cfg(not(feature = "server"))]
+        return Err(client_only());
+        #[cfg(feature = "server")]
         return sd_notify::replace_edge(config).await;
     }
     file.take_over |= args.take_over;
@@ -104,6 +109,7 @@ pub(crate) async fn start(plane: Plane, config: &Path) -> Result<RunningPlane> {
 }
 
 async fn until_ended(mut running: RunningPlane) -> Result<CommandOutcome> {
+    #[cfg(feature = "server")]
     sd_notify::ready();
     let ended = tokio::select! {
         asked = asked_to_end() => Ok(asked?),
@@ -116,11 +122,13 @@ async fn until_ended(mut running: RunningPlane) -> Result<CommandOutcome> {
 /// Waits for SIGINT (Ctrl-C) or SIGTERM.
 pub(crate) async fn asked_to_end() -> Result<()> {
     let failed = |error: std::io::Error| Failure::no(format!("cannot wait for signals: {error}"));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-    Ok(())
+    writ_node::platform::interrupted().await.map_err(failed)
+}
+
+/// Returns the error for a command that sets up or runs a server.
+#[cfg(not(feature = "server"))]
+pub(crate) fn client_only() -> Failure {
+    Failure::no(
+        "this is the client build of writ; run this command on a Linux machine with the server package",
+    )
 }

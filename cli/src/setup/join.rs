@@ -1,4 +1,4 @@
-//! `writ join`: adds this machine to a cluster, or logs a user in to one.
+//! `writ join`: adds this machine to a cluster.
 
 use serde_json::json;
 use writ_node::NodeConfig;
@@ -8,28 +8,11 @@ use super::configs::NewConfig;
 use super::layout;
 use super::machine::{self, PendingSetup};
 use super::token::ClusterToken;
-use crate::args::{JoinArgs, LoginArgs, MachineArgs, Plane};
-use crate::commands::auth;
+use crate::args::{MachineArgs, Plane};
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::sentence;
 use crate::planes::{self, members};
 use crate::settings::ClientSettings;
-
-/// Runs `writ join`.
-pub(crate) async fn run(settings: &ClientSettings, args: JoinArgs) -> Result<CommandOutcome> {
-    let text = args.token.map_or_else(|| auth::paste("token"), Ok)?;
-    let token = ClusterToken::parse(&text)?;
-    match token.plane {
-        Some(plane) => set_up_node(settings, plane, &token, &args.machine).await,
-        None if token.is_address() => {
-            auth::login(&token.settings_for_user(settings).await?, &LoginArgs::default()).await
-        }
-        None => {
-            auth::login(settings, &LoginArgs { invitation: Some(text), ..LoginArgs::default() })
-                .await
-        }
-    }
-}
 
 /// Configures, enrolls and starts one node.
 pub(super) async fn set_up_node(

@@ -1,6 +1,5 @@
 //! The standard directories of an installation. `WRIT_ROOT` is a prefix for all of them.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Result};
@@ -32,15 +31,11 @@ pub(crate) fn credentials_dir() -> PathBuf {
     under_root("etc/writ/credentials")
 }
 
-/// Returns the free space on the file system of `path`, in bytes.
-pub(crate) fn free_bytes(path: &Path) -> std::io::Result<u64> {
-    let status = rustix::fs::statvfs(path)?;
-    Ok(status.f_bavail.saturating_mul(status.f_frsize))
-}
-
 /// Fails if root is about to write into another user's data directory. The service could not read the
 /// new files.
+#[cfg(feature = "server")]
 pub(crate) fn check_owner(data_dir: &Path) -> Result<()> {
+    use std::os::unix::fs::MetadataExt;
     let is_root = rustix::process::geteuid().is_root();
     if !is_root || !std::fs::metadata(data_dir).is_ok_and(|directory| directory.uid() != 0) {
         return Ok(());

@@ -110,7 +110,7 @@ impl PendingSetup {
         }
         self.create_directory(&data_dir, 0o700)?;
         tempfile::tempfile_in(&data_dir).map_err(|error| cannot_write(&data_dir, &error))?;
-        if layout::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+        if writ_node::platform::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
             return Err(Failure::no(format!(
                 "{} has less than {} MiB free; free some space",
                 data_dir.display(),

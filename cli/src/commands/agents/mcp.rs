@@ -61,6 +61,11 @@ async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<S
             Err(status) => return Err(status.into()),
         }
     }
+    if args.url.is_none() {
+        // Without an MCP server, nothing would use the delegation.
+        find_mcp_url(&mut client::connect(settings).await?, args.terms.environment.as_deref())
+            .await?;
+    }
     let token =
         client::connect(settings).await?.start_delegation(request).await?.into_inner().token;
     write_private(&path, &token)?;

@@ -2,14 +2,12 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
 use futures::{FutureExt, StreamExt};
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
-use tokio::signal::unix::{SignalKind, signal};
 use writ_model::database_reference::qualified;
+use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
 
 use super::{find_mcp_url, revoke, start_request};
@@ -104,7 +102,7 @@ pub(crate) async fn exit_like(
     status: ExitStatus,
 ) -> Result<CommandOutcome> {
     settings.stop_renewing().await;
-    std::process::exit(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1))
+    std::process::exit(platform::exit_code(status))
 }
 
 /// Runs the program until it exits. This process outlives it, so that it can end the delegation. Once `stop`
@@ -118,7 +116,7 @@ pub(crate) async fn supervise(
     let mut child = Command::new(program);
     // C6: any of Writ's variables may hold or name one of the person's credentials. Those of GitHub Actions yield new ones.
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| {
+        if name.to_ascii_uppercase().to_str().is_some_and(|name| {
             name.starts_with("WRIT_")
                 || name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
                 || LIBPQ_SOURCES.contains(&name)
@@ -127,25 +125,20 @@ pub(crate) async fn supervise(
         }
     }
     // The terminal sends Ctrl-C to the program as well.
-    let _interrupt = signal(SignalKind::interrupt())?;
-    let (mut terminate, mut hangup) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let _interrupt = platform::ignore_interrupts()?;
+    let mut signals = platform::stop_signals()?;
     let mut child = child.args(arguments).envs(variables).spawn()?;
     let delayed = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
-    let escalation = stop
-        .into_stream()
-        .flat_map(|()| futures::stream::iter([Signal::TERM, Signal::KILL]).then(delayed));
+    let escalation = stop.into_stream().flat_map(|()| {
+        futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(delayed)
+    });
     let mut escalation = std::pin::pin!(escalation.fuse());
     loop {
         let received = tokio::select! {
             Some(signal) = escalation.next() => signal,
             status = child.wait() => return status,
-            _ = terminate.recv() => Signal::TERM,
-            _ = hangup.recv() => Signal::HUP,
+            Some(signal) = signals.next() => signal,
         };
-        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-            // An error means that the program has just exited.
-            let _ = kill_process(pid, received);
-        }
+        platform::stop(&mut child, received);
     }
 }

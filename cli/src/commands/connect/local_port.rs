@@ -11,7 +11,6 @@ use tokio_rustls::client::TlsStream;
 use writ_node::peer::PeerRole;
 
 use super::route::EdgeRoute;
-use super::socket_owner;
 use crate::commands::auth::{edge_address, name};
 use crate::failure::{Failure, Result};
 use crate::pg_client;
@@ -85,7 +84,7 @@ async fn log_in(
         let mut edge = open_edge(route).await?;
         return send(&mut edge, b"", &startup).await.map(|()| Some(edge));
     }
-    if !access.allows_any_user && !socket_owner::is_this_user_or_root(client).await {
+    if !access.allows_any_user && !writ_node::platform::is_this_user_or_root(client).await {
         let error = "this port accepts only the user who runs `writ connect`; \
             to accept other users of this machine, add --any-local-user";
         return send(client, b"E", &fatal("28000", error)).await.map(|()| None);

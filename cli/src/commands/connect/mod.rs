@@ -3,19 +3,17 @@
 mod local_port;
 pub(crate) mod migrate;
 mod route;
-mod socket_owner;
 
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
+use writ_node::platform;
 
 use self::local_port::LocalAccess;
 use self::route::EdgeRoute;
@@ -41,18 +39,18 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
     }
     let edge = route.edge();
     let (host, port) = edge_address(&edge)?;
-    let error = psql
-        .env("PGHOST", host)
+    psql.env("PGHOST", host)
         .env("PGPORT", port.to_string())
         .env("PGPASSWORD", route.token().await?)
         .env("PGSSLMODE", "verify-full")
-        .env("PGSSLROOTCERT", settings.ca()?)
-        .exec();
-    Err(no_psql(&error))
+        .env("PGSSLROOTCERT", settings.ca()?);
+    Err(no_psql(&platform::exec(&mut psql)))
 }
 
 fn no_psql(error: &std::io::Error) -> Failure {
-    Failure::no(format!("could not run psql: {error}; install it (Debian: postgresql-client)"))
+    Failure::no(format!(
+        "could not run psql: {error}; install it (Debian: postgresql-client; Homebrew: libpq), or use --listen"
+    ))
 }
 
 async fn bind(port: u16) -> Result<(TcpListener, u16)> {
@@ -68,6 +66,11 @@ async fn listen(
     port: u16,
     allows_any_user: bool,
 ) -> Result<CommandOutcome> {
+    if !allows_any_user && !platform::KNOWS_SOCKET_OWNERS {
+        return Err(Failure::usage(
+            "on this system, only the password protects a local port from the machine's other users; add --any-local-user",
+        ));
+    }
     let (listener, port) = bind(port).await?;
     let secret = secret_file(&private_path("local-password-key")?)?;
     let (principal, database) = (&route.principal, &route.database);
@@ -124,7 +127,7 @@ async fn run_through_local_port(
     let access = LocalAccess { password, allows_any_user: true, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
     // Ctrl-C is for psql, which then cancels its statement through this process.
-    let _ignored = signal(SignalKind::interrupt());
+    let _ignored = platform::ignore_interrupts();
     let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
     stop(server).await;
     std::process::exit(status.code().unwrap_or(1))

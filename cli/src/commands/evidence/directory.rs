@@ -87,8 +87,7 @@ impl StagingDirectory {
 
     /// Renames the staging directory to the output directory.
     pub(super) fn done(self) -> Result<()> {
-        File::open(&self.path)
-            .and_then(|directory| directory.sync_all())
+        writ_node::platform::sync_directory(&self.path)
             .and_then(|()| writ_node::atomic_file::rename(&self.path, &self.place))
             .map_err(|error| file(&self.place, error))
     }

@@ -39,7 +39,7 @@ fn ensure_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     }
     let missing = |error| {
         Failure::no(format!(
-            "{}: {error}; name the edge's credentials_dir with --credentials-dir",
+            "{}: {error}; run this on an edge's machine, or name the edge's credentials_dir with --credentials-dir",
             dir.display()
         ))
     };
@@ -142,7 +142,10 @@ async fn create_roles(
     });
     let connecting =
         administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
-    let allowed = CredentialAllowList::for_operator(&connecting).map_err(Failure::usage)?;
+    // An administrator chose the host and the secret, so the edge's lists apply here too.
+    let lists: crate::planes::CredentialLists = crate::planes::load_or_standard(None)?;
+    let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
+        .map_err(Failure::usage)?;
     let credentials = CredentialSources::new(CredentialsConfig { dir, vault: vault(), allowed })
         .map_err(Failure::usage)?;
     role_setup::apply(&connecting, &credentials, script, &logins).await.map_err(|error| match error {

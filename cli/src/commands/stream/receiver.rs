@@ -25,7 +25,6 @@ const SYSLOG: &str = "syslog+tls";
 const SYSLOG_PORT: u16 = 6_514;
 /// Facility 13, log audit, at severity 6, informational.
 const PRIORITY: u8 = 13 * 8 + 6;
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Timeout for delivering one batch of events.
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
 
@@ -55,8 +54,10 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 
 fn tls(stream: &StreamArgs) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    let trusted = stream.receiver_ca.as_deref().unwrap_or(Path::new(SYSTEM_ROOTS));
-    roots.add_parsable_certificates(certificates(trusted)?);
+    roots.add_parsable_certificates(match &stream.receiver_ca {
+        Some(file) => certificates(file)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
     let builder = ClientConfig::builder().with_root_certificates(roots);
     let Some(own) = &stream.client_certificate else { return Ok(builder.with_no_client_auth()) };
     let key =

@@ -14,7 +14,7 @@ const ESTABLISHED: &str = "01";
 
 /// Returns true if the client runs as this process's user or as root, who can read the password
 /// anyway. Returns false if its user is unknown.
-pub(super) async fn is_this_user_or_root(client: &TcpStream) -> bool {
+pub async fn is_this_user_or_root(client: &TcpStream) -> bool {
     owner(client).await.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())
 }
 
