@@ -334,6 +334,9 @@ fn describe(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> 
         masked: masked.map(String::from),
         untrusted: is_untrusted,
     };
+    if relation.kind == writ_model::RelationKind::Sequence {
+        return None;
+    }
     Some(TableDescription {
         name: format!("{}.{}", relation.schema, relation.name),
         view: relation.definition.is_some(),

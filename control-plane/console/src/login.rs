@@ -104,8 +104,7 @@ pub(crate) async fn redeem_link(
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let login =
         v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
-    console.end_session(&headers);
-    let cookie = console.start_session(login, String::new());
+    let cookie = console.start_session(&headers, login, String::new());
     Ok(([(header::SET_COOKIE, cookie)], redirect(&console, "/")).into_response())
 }
 
@@ -190,9 +189,8 @@ pub(crate) async fn callback(
         String::from_utf8(URL_SAFE_NO_PAD.decode(text).unwrap_or_default()).unwrap_or_default()
     };
     let login = finish_login(&console, attempt, query).await?;
-    console.end_session(&headers);
     let cookies = [
-        console.start_session(login, decode(provider)),
+        console.start_session(&headers, login, decode(provider)),
         console.set_cookie(&name, "", DurationMs(0)),
     ];
     let cookies = AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie)));

@@ -101,13 +101,20 @@ impl BrowserSession {
 pub(crate) struct SessionStore(Mutex<HashMap<[u8; 32], Arc<BrowserSession>>>);
 
 impl Console {
-    /// Starts a session, and returns the `Set-Cookie` value for it.
-    pub(crate) fn start_session(&self, login: v1::FederatedLoginReply, provider: String) -> String {
+    /// Starts a session in place of the request's own, and returns the `Set-Cookie` value for it.
+    pub(crate) fn start_session(
+        &self,
+        headers: &HeaderMap,
+        login: v1::FederatedLoginReply,
+        provider: String,
+    ) -> String {
         let (id, now) = (self.secret(), self.now());
+        // The forms in the same user's other tabs must keep working.
+        let replaced = self.end_session(headers).filter(|it| it.principal == login.principal);
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
-            csrf: self.secret(),
+            csrf: replaced.map_or_else(|| self.secret(), |it| it.csrf.clone()),
             started_at: now,
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),

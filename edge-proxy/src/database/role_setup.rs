@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use writ_model::config::{CredentialRef, Database, LimitedLogin};
+use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
 use super::{CONNECT, DatabaseReadError, open};
@@ -31,37 +31,30 @@ pub async fn apply(
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
     let failed = |error: DatabaseReadError| RoleSetupError::Failed(error.to_string());
-    // Only the edge gets these tokens, and the cloud provider creates their roles.
-    let is_token = |it: &LimitedLogin| {
-        matches!(
-            it.credential,
-            CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure)
-        )
-    };
-    let entries: Vec<Database> =
-        logins.iter().filter(|it| !is_token(it)).map(|login| admin.with_login(login)).collect();
-    let mut sql = format!(
+    let entries: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+    let start = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
+    let (mut sql, mut plain_sql) = (start.clone(), start);
     for database in &entries {
-        if let CredentialRef::Cloud(CloudCredential::RdsIam(_)) = database.credential {
-            sql.push_str(&format!("GRANT rds_iam TO {};", super::quoted(&database.username)));
-            continue;
-        }
-        let password = read_password(ConnectTarget { database, credentials }).await;
-        let password = password.map_err(|error| failed(error.into()))?;
-        // The server's log must not get the password itself.
-        let verifier = postgres_protocol::password::scram_sha_256(password.expose().as_bytes());
-        sql.push_str(&format!(
-            "ALTER ROLE {} PASSWORD '{verifier}';",
-            super::quoted(&database.username)
-        ));
+        let [hashed, plain] =
+            login_statements(ConnectTarget { database, credentials }).await.map_err(failed)?;
+        sql += &hashed;
+        plain_sql += &plain;
     }
     let mut upstream =
         open(ConnectTarget { database: admin, credentials }, &CONNECT, SCRIPT_TIME_MAX)
             .await
             .map_err(failed)?;
     let mut done = upstream.query(&sql).await;
+    // Neon accepts no hashed password. Only a verified server gets the password itself.
+    if admin.tls == UpstreamTls::VerifyFull
+        && matches!(&done, Err(QueryError::Server(said)) if said.message.contains("plaintext passwords"))
+    {
+        let _ = upstream.query("ROLLBACK").await;
+        sql = plain_sql;
+        done = upstream.query(&sql).await;
+    }
     // An edge was correcting the same privileges at that moment.
     if matches!(&done, Err(QueryError::Server(said)) if said.message.contains("concurrently")) {
         let _ = upstream.query("ROLLBACK").await;
@@ -86,4 +79,28 @@ pub async fn apply(
         opened.map_err(refused)?.close().await;
     }
     Ok(())
+}
+
+/// Returns the statement that lets a role log in: with a hash, which keeps the password out of the server's log, and without.
+async fn login_statements(target: ConnectTarget<'_>) -> Result<[String; 2], DatabaseReadError> {
+    let role = super::quoted(&target.database.username);
+    Ok(match target.database.credential {
+        CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {
+            [(); 2].map(|()| format!("GRANT rds_iam TO {role};"))
+        }
+        // The cloud provider creates these roles.
+        CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
+            Default::default()
+        }
+        _ => {
+            let password = read_password(target).await?;
+            let hash = postgres_protocol::password::scram_sha_256(password.expose().as_bytes());
+            [&hash, password.expose()].map(|it| {
+                format!(
+                    "ALTER ROLE {role} PASSWORD {};",
+                    postgres_protocol::escape::escape_literal(it)
+                )
+            })
+        }
+    })
 }

@@ -21,12 +21,14 @@ pub(super) const SETTLED_ROWS_MIN: u64 = 100;
 
 /// Selects each table's OID, its total number of written rows and its number of live rows from the
 /// server's statistics, which lag by a few seconds at most. A standby counts no writes, so the
-/// planner's estimate stands in there. The last column is 1 on a standby.
+/// planner's estimate stands in there. The fourth column is 1 on a standby. The last one changes when the
+/// server loses its statistics.
 const ROWS_QUERY: &str = r#"
 SELECT c.oid,
   CASE WHEN pg_is_in_recovery() THEN greatest(c.reltuples, 0)::int8
     ELSE pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) END,
-  pg_stat_get_live_tuples(c.oid), pg_is_in_recovery()::int4
+  pg_stat_get_live_tuples(c.oid), pg_is_in_recovery()::int4,
+  (SELECT concat(d.stats_reset, b.stats_reset) FROM pg_stat_database AS d, pg_stat_bgwriter AS b WHERE d.datname = current_database())
 FROM pg_class AS c
 WHERE c.oid >= 16384::oid AND c.relkind = ANY ('{r,m}'::"char"[]) AND c.relpersistence <> 't'::"char"
 "#;
@@ -46,6 +48,8 @@ pub(super) struct RowCounts {
     by_oid: BTreeMap<u32, TableRowStats>,
     /// True if the server is a standby, whose statistics do not report new rows.
     pub(super) is_standby: bool,
+    /// The times of the last resets of the statistics.
+    pub(super) resets: Option<Vec<u8>>,
 }
 
 impl RowCounts {
@@ -53,7 +57,11 @@ impl RowCounts {
     pub(super) async fn ask(upstream: &mut UpstreamConnection) -> Result<Self, DatabaseReadError> {
         let rows = ask(upstream, ROWS_QUERY).await?;
         let is_standby = rows.first().and_then(|row| row.get(3)?.as_deref()) == Some(b"1");
-        Ok(Self { by_oid: rows.iter().filter_map(count).collect(), is_standby })
+        Ok(Self {
+            by_oid: rows.iter().filter_map(count).collect(),
+            is_standby,
+            resets: rows.first().and_then(|row| row.get(4)?.clone()),
+        })
     }
 
     /// Returns the statistics of a relation, including its partitions and inheritance children.
@@ -134,6 +142,11 @@ impl SampleSchedule {
         let says_little = self.has_empty_column || self.rows < SETTLED_ROWS_MIN;
         self.is_outgrown_after(now, self.at.elapsed())
             || (is_standby && says_little && self.is_worth_another())
+    }
+
+    /// Like [`Self::is_outgrown`], without a backoff.
+    pub(super) fn may_be_outgrown(&self, now: TableRowStats) -> bool {
+        self.is_outgrown_after(now, Duration::MAX) || now.written < self.written
     }
 
     /// Returns true if the backoff has elapsed and at least as many rows were written since the

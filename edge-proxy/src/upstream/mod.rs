@@ -8,6 +8,7 @@ mod connection_counts;
 mod credential;
 mod error;
 mod frames;
+mod p521;
 pub mod pool;
 mod query;
 mod server_certificate;

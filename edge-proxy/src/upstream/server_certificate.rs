@@ -13,8 +13,9 @@ use rustls::crypto::{
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{
+    FromDer, GeneralName, ParsedExtension, X509Certificate, X509Extension, X509Version,
+};
 
 /// The most certificates above the server's own.
 const CHAIN_MAX: u32 = 6;
@@ -54,12 +55,18 @@ fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), 
 /// Checks the period and the extensions. A restriction that is not enforced here refuses the certificate.
 fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
     check_period(certificate, now)?;
-    certificate.extensions().iter().try_for_each(|extension| match extension.parsed_extension() {
+    certificate.extensions().iter().try_for_each(check_extension)
+}
+
+fn check_extension(extension: &X509Extension<'_>) -> Result<(), CertificateError> {
+    match extension.parsed_extension() {
         ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth => {
             Err(CertificateError::InvalidPurpose)
         }
         ParsedExtension::ExtendedKeyUsage(_)
         | ParsedExtension::BasicConstraints(_)
+        // libpq requires no policy.
+        | ParsedExtension::CertificatePolicies(_)
         | ParsedExtension::KeyUsage(_)
         | ParsedExtension::SubjectAlternativeName(_) => Ok(()),
         ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. } => {
@@ -67,11 +74,14 @@ fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), 
         }
         _ if extension.critical => Err(CertificateError::UnhandledCriticalExtension),
         _ => Ok(()),
-    })
+    }
 }
 
 /// Checks that a server's key may be used in a handshake.
 fn check_key_usage(own: &X509Certificate<'_>) -> Result<(), CertificateError> {
+    if own.extensions().iter().any(|it| matches!(it.parsed_extension(), ParsedExtension::NSCertType(kind) if !kind.ssl_server())) {
+        return Err(CertificateError::InvalidPurpose);
+    }
     let usage = own.key_usage().map_err(|_| CertificateError::BadEncoding)?.map(|it| it.value);
     usage
         .is_none_or(|it| it.digital_signature() || it.key_encipherment() || it.key_agreement())
@@ -86,25 +96,42 @@ fn may_issue(issuer: &X509Certificate<'_>, below: u32) -> bool {
         && issuer.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()))
 }
 
-/// Returns those of `roots` that may be above the certificates in `sent`. rustls checks nothing about a trust anchor.
+/// Returns those of `roots` that may be above the certificates in `sent`. rustls checks only a trust anchor's name constraints.
 fn anchors(
     roots: &[CertificateDer<'static>],
     sent: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Vec<CertificateDer<'static>> {
+    let is_enforced = |it: &X509Extension<'_>| {
+        matches!(it.parsed_extension(), ParsedExtension::NameConstraints(_))
+            || check_extension(it).is_ok()
+    };
     let may_anchor = |root: &&CertificateDer<'_>| {
         let below = u32::try_from(sent.iter().filter(|it| it.as_ref() != root.as_ref()).count())
             .unwrap_or(u32::MAX);
-        parse(root).is_ok_and(|it| may_issue(&it, below) && check_period(&it, now).is_ok())
+        parse(root).is_ok_and(|it| {
+            may_issue(&it, below)
+                && check_period(&it, now).is_ok()
+                && it.extensions().iter().all(is_enforced)
+        })
     };
     roots.iter().filter(may_anchor).cloned().collect()
 }
 
 fn has_signed(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    let key = &issuer.public_key().subject_public_key.data;
+    // These are the algorithms that rustls accepts, so SHA-1 is not among them.
+    let mut algorithms =
+        rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all.iter();
     issuer.subject() == certificate.issuer()
-        && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
-            .contains(&certificate.signature_algorithm.algorithm)
-        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+        && algorithms.any(|it| {
+            it.verify_signature(
+                key,
+                certificate.tbs_certificate.as_ref(),
+                &certificate.signature_value.data,
+            )
+            .is_ok()
+        })
 }
 
 /// Checks that `own` is one of `roots`, or that a chain of CAs leads from it to one.

@@ -271,7 +271,7 @@ fn startup_parameters_cannot_change_who_we_are() {
     let extra = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let given = [extra("user", "root"), extra("replication", "true"), extra("TimeZone", "UTC")];
     let message = startup_message(&database, &given).expect("a message");
-    let expected = b"\0\0\0\x2d\0\x03\0\0user\0app\0database\0shop\0TimeZone\0UTC\0\0";
+    let expected = b"\0\0\0\x38\0\x03\0\0user\0app\0database\0shop\0options\0-c TimeZone=UTC\0\0";
     assert_eq!(message.as_ref(), expected.as_slice());
     assert!(startup_message(&database, &[extra("a", "b\0user\0root")]).is_err());
 }

@@ -48,9 +48,14 @@ pub(super) async fn start(
         return Err(failed("the server does not support TLS; set `ssl = on` on the server, or set the database's tls to disable if the network is private".to_owned()));
     }
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
-        failed(format!(
-            "{error}; check the certificate's name and issuer, and the database's --tls-ca-file"
-        ))
+        let next = match error.get_ref().and_then(|it| it.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(_)) => "check the certificate's name and issuer, and the database's --tls-ca-file",
+            Some(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure) | rustls::Error::PeerIncompatible(_)) => {
+                "the server offers no cipher or key type that the edge supports; allow TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM, and use an ordinary RSA, ECDSA or Ed25519 key"
+            }
+            _ => "the server's log may have the cause",
+        };
+        failed(format!("{error}; {next}"))
     })
 }
 
@@ -59,14 +64,18 @@ async fn config(
     used: Option<&mut UsedCredentials>,
 ) -> Result<ClientConfig, String> {
     let ConnectTarget { database, credentials } = target;
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let mut provider = aws_lc_rs::default_provider();
+    provider.kx_groups.push(&super::p521::P521Group);
+    let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
         Some(file) => TrustedIssuers::Private(roots(file).await?),
-        None if checks_name => TrustedIssuers::System(roots(SYSTEM_CA_FILE).await?),
+        None if checks_name => TrustedIssuers::System(
+            roots(std::env::var("SSL_CERT_FILE").as_deref().unwrap_or(SYSTEM_CA_FILE)).await?,
+        ),
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
         None => return Err(CA_FILE_NEXT.to_owned()),
     };

@@ -126,7 +126,7 @@ impl PolicyGate {
         })
     }
 
-    /// Returns the columns of a relation, or `None` if policy does not let the principal read it.
+    /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.
     #[must_use]
     pub fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
         let masks = writ_sql::masks_of(self.catalog(), self.scope.masks.as_ref().ok()?, relation);
@@ -140,15 +140,28 @@ impl PolicyGate {
         };
         let context = self.key.context(self.now, self.usage(self.now));
         let subject = self.state.subject(&self.actor);
-        let read =
-            self.state.policies.decide(&subject, &context, &StatementFacts::select(table), &[]);
+        let may_read = |columns: &[Column]| {
+            let facts = StatementFacts::select(RelationUse {
+                columns: columns.iter().map(|it| it.name.clone()).collect(),
+                ..table.clone()
+            });
+            !matches!(
+                self.state
+                    .policies
+                    .decide(&subject, &context, &facts, &self.sensitive().used(&facts))
+                    .verdict,
+                Verdict::Deny(_)
+            )
+        };
         let visible = |column: &'a Column| {
             let (schema, relation) = (relation.schema.clone(), relation.name.clone());
             let place = ColumnRef { schema, relation, column: column.name.clone() };
             let masked = masks.get(&column.name).map(|mask| mask.tag.clone());
             VisibleColumn { column, masked, is_untrusted: self.sensitive().is_untrusted(&place) }
         };
-        let is_denied = matches!(read.verdict, Verdict::Deny(_));
-        (!is_denied).then(|| relation.columns.iter().map(visible).collect())
+        let has_all = may_read(&relation.columns);
+        let readable =
+            relation.columns.iter().filter(|it| has_all || may_read(std::slice::from_ref(it)));
+        (has_all || may_read(&[])).then(|| readable.map(visible).collect())
     }
 }

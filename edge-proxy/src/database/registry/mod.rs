@@ -217,16 +217,19 @@ impl DatabaseRegistry {
                 ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
             });
         let name = database.name.clone();
+        let idle_after = self.census.get().and_then(|it| it.1.idle_after(&name));
         let watch = DatabaseWatch::start(
             database.clone(),
             Arc::clone(&self.credentials),
             Arc::clone(&self.classify),
             Arc::clone(&self.clock),
             self.census.get().map(|it| it.0.clone()),
-            self.census.get().and_then(|it| it.1.idle_after(&name)),
+            idle_after,
         );
         let served = Arc::new(DatabaseHandle {
-            pool: pool.map(Arc::new).inspect(|pool| pool.close_idle_connections(IDLE_MAX)),
+            pool: pool.map(Arc::new).inspect(|pool| {
+                pool.close_idle_connections(idle_after.unwrap_or(IDLE_MAX).min(IDLE_MAX))
+            }),
             redefinitions: Arc::clone(watch.ddl()),
             watch,
             credentials: Arc::clone(&self.credentials),

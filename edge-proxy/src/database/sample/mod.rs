@@ -99,6 +99,16 @@ impl TableFindings {
         relation.columns.iter().map(now).collect()
     }
 
+    /// Keeps only the tags from an earlier result for the same table.
+    fn with_tags_of(mut self, before: &Self) -> Self {
+        for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
+            if let Some(known) = before.finding(column).filter(|it| it.tag.is_some()) {
+                *finding = under_name_of(finding, known);
+            }
+        }
+        self
+    }
+
     /// Merges this result with an earlier one for the same table.
     fn after(mut self, before: &Self) -> Self {
         // An earlier empty sample says nothing about rows that cannot be read now. The exception is
@@ -186,6 +196,10 @@ pub(super) struct DatabaseFindings {
     examined: BTreeMap<u32, TableFindings>,
     /// Tables to sample again, because they have grown or were empty.
     outgrown: BTreeSet<u32>,
+    /// Those of them that may have grown while the edge was away. Their columns are no longer known to be harmless.
+    grown_unwatched: BTreeSet<u32>,
+    /// See [`RowCounts::resets`].
+    resets: Option<Vec<u8>>,
     /// Tables that existed at startup and have not been sampled since. Their previously reported
     /// classifications still apply.
     from_before: Option<BTreeSet<u32>>,
@@ -248,7 +262,10 @@ impl DatabaseFindings {
 
     fn add(&mut self, oid: u32, mut examined: TableFindings) {
         if let Some(before) = self.examined.remove(&oid) {
-            examined = examined.after(&before);
+            examined = match self.grown_unwatched.remove(&oid) && examined.seen.is_put_off() {
+                true => examined.with_tags_of(&before),
+                false => examined.after(&before),
+            };
         }
         self.examined.insert(oid, examined);
         self.outgrown.remove(&oid);
@@ -273,18 +290,23 @@ impl DatabaseFindings {
     /// Unless the edge `was_away`, only a few at a time.
     pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog, was_away: bool) {
         self.inherit(catalog);
+        // A server that was paused may have lost its statistics. Any table may have grown then.
+        let was_reset = std::mem::replace(&mut self.resets, counts.resets.clone()) != counts.resets;
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
             SampleOutcome::Busy
             | SampleOutcome::Locked
             | SampleOutcome::Refused
             | SampleOutcome::Hidden => examined.look.is_worth_another(),
             SampleOutcome::Rows | SampleOutcome::Empty => {
-                examined.look.is_outgrown(counts.of(catalog, **oid), counts.is_standby)
+                let now = counts.of(catalog, **oid);
+                examined.look.is_outgrown(now, counts.is_standby)
+                    || (was_away && (was_reset || examined.look.may_be_outgrown(now)))
             }
         });
         // The oldest samples come first, so that every table gets its turn.
         let mut outgrown: Vec<_> = outgrown.map(|(oid, it)| (it.look.at(), *oid)).collect();
         outgrown.sort_unstable();
+        self.grown_unwatched.extend(outgrown.iter().filter(|_| was_away).map(|it| it.1));
         self.outgrown.extend(
             outgrown
                 .into_iter()

@@ -7,7 +7,7 @@ use writ_model::Timestamp;
 use super::super::census::{CensusPorts, ServerCensus, end};
 use super::*;
 use crate::upstream::testing::Postgres;
-use crate::upstream::{ConnectTarget, ConnectionCounters, CredentialSources};
+use crate::upstream::{ConnectTarget, CredentialSources};
 
 const SECOND_US: i64 = 1_000_000;
 

@@ -331,7 +331,7 @@ async fn what_was_found_is_not_buried_under_other_rows() {
         while findings.lock().due(&catalog).is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let counts = RowCounts::ask(&mut upstream).await.expect("asked");
-            findings.lock().note_growth(&counts, &catalog);
+            findings.lock().note_growth(&counts, &catalog, false);
         }
     };
     tokio::time::timeout(FOLLOW_MAX, outgrown).await.expect("in time");

@@ -11,7 +11,7 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::store::{self, StoreAnswer, StoreError, StoredLogin, client, variable};
+use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, client, variable};
 
 /// The scope that allows a database login and nothing else.
 const CLOUD_SQL_SCOPE: &str = "https://www.googleapis.com/auth/sqlservice.login";
@@ -32,7 +32,7 @@ async fn token(request: RequestBuilder) -> StoreAnswer {
         .or_else(|| number("expires_in"));
     // The token must still be valid when the server checks it.
     let lifetime = Duration::from_secs(left.unwrap_or(0).max(0).unsigned_abs()) / 10 * 9;
-    Ok((StoredLogin::new(None, token), Some(lifetime)))
+    Ok((StoredLogin::new(None, token), SecretLifetime::Expires(lifetime)))
 }
 
 async fn read(file: &str) -> Result<String, StoreError> {

@@ -55,21 +55,6 @@ impl CredentialAllowList {
         })
     }
 
-    /// Returns the list for an operator's command on `database`. It has no token that other servers would accept too.
-    pub fn for_operator(database: &Database) -> Result<Self, String> {
-        if let CredentialRef::Cloud(source @ (CloudCredential::CloudSql | CloudCredential::Azure)) =
-            &database.credential
-        {
-            return Err(format!(
-                "only an edge uses {source} tokens; name a login with --admin-username and --admin-password-variable"
-            ));
-        }
-        Ok(Self {
-            sources: ["vault:*", "aws-secret:*", "rds-iam"].map(str::to_owned).into(),
-            hosts: database.servers()?,
-        })
-    }
-
     /// Checks a database's credential and all of its servers.
     pub(super) fn check(&self, database: &Database) -> Result<(), String> {
         let is_listed = |name: &str| {

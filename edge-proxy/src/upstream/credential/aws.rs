@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use writ_model::config::Database;
 use writ_model::credential::is_aws_region;
 
-use super::store::{self, StoreAnswer, StoreError, StoredLogin, variable};
+use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, variable};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -169,12 +169,14 @@ impl AwsIdentity {
             .as_str()
             .filter(|_| status.is_success())
             .ok_or_else(|| store::failure(status, &answer["__type"]))?;
-        let Ok(fields @ Value::Object(_)) = serde_json::from_str(text) else {
-            return Ok((StoredLogin::new(None, text), None));
-        };
+        if !text.is_empty() && !text.trim_start().starts_with('{') {
+            return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
+        }
+        let fields: Value = serde_json::from_str(text).unwrap_or_default();
         let password = fields["password"]
             .as_str()
+            .filter(|it| !it.is_empty())
             .ok_or_else(|| StoreError::Unavailable("has no `password` field".to_owned()))?;
-        Ok((StoredLogin::new(fields["username"].as_str(), password), None))
+        Ok((StoredLogin::new(fields["username"].as_str(), password), SecretLifetime::Unlimited))
     }
 }

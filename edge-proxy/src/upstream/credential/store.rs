@@ -40,13 +40,22 @@ pub(in crate::upstream) enum StoreError {
     Unavailable(String),
 }
 
-/// A login with its lifetime, if it has one.
-pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, Option<Duration>), StoreError>;
+/// How long a login can be used.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::upstream) enum SecretLifetime {
+    Unlimited,
+    Expires(Duration),
+    /// The store will replace it then. A store that is down does not, so the login stays usable.
+    Rotates(Duration),
+}
+
+pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, SecretLifetime), StoreError>;
 
 #[derive(Debug)]
 struct CacheEntry {
     login: Result<StoredLogin, String>,
     answered_at: Instant,
+    fresh_for: Duration,
     expires_at: Option<Instant>,
 }
 
@@ -81,7 +90,7 @@ impl SecretCache {
         let mut slot = slot.lock().await;
         let is_fresh = |it: &&CacheEntry| {
             it.answered_at > asked_at
-                || (!again && it.is_usable() && it.answered_at.elapsed() < FRESH)
+                || (!again && it.is_usable() && it.answered_at.elapsed() < it.fresh_for)
         };
         if let Some(entry) = slot.as_ref().filter(is_fresh) {
             return entry.login.clone();
@@ -89,9 +98,17 @@ impl SecretCache {
         let late =
             |_| StoreError::Unavailable(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
         let answer = tokio::time::timeout(ANSWER_WAIT_MAX, read).await.map_err(late).flatten();
+        let fresh_for = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
+            after.min(FRESH)
+        } else {
+            FRESH
+        };
         let (login, expires_at) = match (answer, slot.take().filter(CacheEntry::is_usable)) {
-            (Ok((login, lifetime)), _) => {
-                (Ok(login), lifetime.and_then(|it| asked_at.checked_add(it)))
+            (Ok((login, SecretLifetime::Expires(after))), _) => {
+                (Ok(login), asked_at.checked_add(after))
+            }
+            (Ok((login, SecretLifetime::Unlimited | SecretLifetime::Rotates(_))), _) => {
+                (Ok(login), None)
             }
             (Err(StoreError::Unavailable(reason)), Some(last)) => {
                 tracing::warn!(
@@ -105,7 +122,9 @@ impl SecretCache {
                 (Err(reason), None)
             }
         };
-        slot.insert(CacheEntry { login, answered_at: Instant::now(), expires_at }).login.clone()
+        slot.insert(CacheEntry { login, answered_at: Instant::now(), fresh_for, expires_at })
+            .login
+            .clone()
     }
 }
 

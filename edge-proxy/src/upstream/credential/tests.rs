@@ -6,8 +6,7 @@ use writ_model::credential::ClientCertificate;
 use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, one};
 use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
-    ConnectError, ConnectLimits, ConnectTarget, ConnectionCounters, CredentialSources,
-    UpstreamConnection, connect,
+    ConnectError, ConnectLimits, ConnectTarget, CredentialSources, UpstreamConnection, connect,
 };
 
 const WHO: &str = "SELECT current_user";
@@ -42,7 +41,11 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     let credentials = CredentialSources {
         dir: "/".into(),
         vault: Some(fake.vault()),
-        allowed: super::CredentialAllowList::for_operator(&server.database()).expect("valid"),
+        allowed: super::CredentialAllowList::new(
+            vec!["vault:secret/data/shop".into()],
+            &[crate::upstream::address(&server.database())],
+        )
+        .expect("valid"),
         ..Default::default()
     };
     let reference = "secret/data/shop#password".parse().expect("a reference");

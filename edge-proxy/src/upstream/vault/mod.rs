@@ -10,7 +10,9 @@ use reqwest::header::HeaderValue;
 use writ_model::credential::VaultRef;
 use writ_node::http_client::{self, ProxyUse};
 
-use super::credential::store::{self, SecretCache, StoreAnswer, StoreError, StoredLogin};
+use super::credential::store::{
+    self, SecretCache, SecretLifetime, StoreAnswer, StoreError, StoredLogin,
+};
 
 /// The settings for connecting to Vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,19 +128,31 @@ fn login(reference: &VaultRef, status: StatusCode, answer: &serde_json::Value) -
         // Vault is sealed, in standby or overloaded.
         status => return Err(StoreError::Unavailable(format!("returned {status}"))),
     }
-    if !answer.is_object() {
-        return refused("did not return a KV version 2 secret or a static role".into());
+    if !answer["data"].is_object() {
+        return Err(StoreError::Unavailable(
+            "did not return a KV version 2 secret or a static role".into(),
+        ));
     }
     let data = &answer["data"];
     // A static role has no lease. Its `ttl` is the time until the next rotation.
-    let (fields, username, seconds) = match reference.is_static_role() {
-        true => (data, data["username"].as_str(), data["ttl"].as_u64().or(Some(0))),
-        false => (&data["data"], None, answer["lease_duration"].as_u64().filter(|it| *it > 0)),
+    let (fields, username, lifetime) = match reference.is_static_role() {
+        true => (
+            data,
+            data["username"].as_str(),
+            SecretLifetime::Rotates(Duration::from_secs(data["ttl"].as_u64().unwrap_or(0))),
+        ),
+        false => (
+            &data["data"],
+            None,
+            answer["lease_duration"]
+                .as_u64()
+                .filter(|it| *it > 0)
+                .map(Duration::from_secs)
+                .map_or(SecretLifetime::Unlimited, SecretLifetime::Expires),
+        ),
     };
     match fields[reference.field()].as_str().filter(|it| !it.is_empty()) {
-        Some(password) => {
-            Ok((StoredLogin::new(username, password), seconds.map(Duration::from_secs)))
-        }
+        Some(password) => Ok((StoredLogin::new(username, password), lifetime)),
         None if fields.is_null() => {
             refused("has no such secret, or its version was deleted".into())
         }

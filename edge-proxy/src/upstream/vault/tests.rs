@@ -1,5 +1,5 @@
 //! Tests against a fake HTTP server that follows the documented behaviour of Vault's KV version 2.
-//! No real Vault is used.
+//! `tests/credentials` uses a real Vault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -142,6 +142,11 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
     fake.says(503, "sealed");
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
+    fake.says(200, "not json");
+    assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
+    assert!(
+        get(&fake.vault(), true).await.expect_err("nothing is cached").contains("KV version 2")
+    );
 }
 
 #[tokio::test]
@@ -150,7 +155,6 @@ async fn what_the_vault_refuses_is_not_used_any_more() {
         (403, "{}", "token"),
         (404, r#"{"errors":[]}"#, "no such secret"),
         (307, "", "redirection"),
-        (200, "not json", "KV version 2"),
         (200, r#"{"data":{"password":"kv1"}}"#, "no such secret"),
         (200, r#"{"data":{"data":null,"metadata":{"destroyed":true}}}"#, "no such secret"),
         (200, r#"{"data":{"data":{"other":"x"}}}"#, "field password"),

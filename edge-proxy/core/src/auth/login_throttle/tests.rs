@@ -75,7 +75,7 @@ fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
     for n in 0..FAILURES_OF_NETWORK_MAX {
         world.fail(1, &format!("service:guess{n}"), HERE);
     }
-    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(WINDOW));
+    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::RefuseIfWrong(WINDOW));
 }
 
 #[test]
