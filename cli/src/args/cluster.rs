@@ -71,9 +71,8 @@ pub(crate) enum ClusterCommand {
         /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
-        /// User to invite
-        #[arg(default_value = "user:admin")]
-        id: String,
+        /// User to invite [default: the first administrator]
+        id: Option<String>,
         /// Instead, turn off the two-administrator rule, and notify every channel
         #[arg(long, conflicts_with = "id")]
         single_administrator: bool,

@@ -67,6 +67,13 @@ async fn target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarge
     }
     let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
         Some(given) => given,
+        None if crate::settings::claims(&settings.session().await?)
+            .is_some_and(|it| it.aud.to_string() == "lake") =>
+        {
+            return Err(Failure::usage(
+                "a token for the lake cannot ask the control plane for its address; set WRIT_LAKE to HOST:PORT",
+            ));
+        }
         None => {
             crate::client::connect(settings)
                 .await?

@@ -57,7 +57,7 @@ pub(crate) async fn run(
             set_rule(settings.format, &members::for_recovery(config.as_deref())?, false).await
         }
         ClusterCommand::Recover { config, id, .. } => {
-            recover(settings, config.as_deref(), &id).await
+            recover(settings, config.as_deref(), id).await
         }
         ClusterCommand::Backup { file, config, new_recovery_key } => {
             backups::make(
@@ -162,9 +162,15 @@ fn done(settings: &ClientSettings, node: u64, what: &str) -> Result<CommandOutco
 async fn recover(
     settings: &ClientSettings,
     config: Option<&Path>,
-    id: &str,
+    id: Option<String>,
 ) -> Result<CommandOutcome> {
     let config: ControlPlaneFile = planes::load_or_standard(config)?;
+    let id = &id.unwrap_or_else(|| {
+        format!(
+            "user:{}",
+            config.bootstrap.first_admin.as_deref().unwrap_or("admin").to_lowercase()
+        )
+    });
     let machine = planes::on_its_machine(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();

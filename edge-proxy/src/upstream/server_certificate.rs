@@ -13,6 +13,7 @@ use rustls::crypto::{
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_parser::oid_registry::OID_PKCS1_RSASSAPSS;
 use x509_parser::prelude::{
     FromDer, GeneralName, ParsedExtension, X509Certificate, X509Extension, X509Version,
 };
@@ -239,7 +240,12 @@ impl ServerCertVerifier for ServerVerifier {
             }
             TrustedIssuers::Private(roots) => {
                 let own = parse(own)?;
-                check_chain(&own, sent, roots, now)?;
+                check_chain(&own, sent, roots, now).map_err(|error| match error {
+                    CertificateError::UnknownIssuer if own.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS => Error::General(
+                        "the certificate's issuer is unknown, or its RSA-PSS signature has a salt that is not as long as the digest, which is not supported".to_owned(),
+                    ),
+                    error => error.into(),
+                })?;
                 has_name().or_else(|_| check_name(&own, host))?;
             }
         }

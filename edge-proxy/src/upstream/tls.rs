@@ -49,7 +49,7 @@ pub(super) async fn start(
     }
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
         let next = match error.get_ref().and_then(|it| it.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(_)) => "check the certificate's name and issuer, and the database's --tls-ca-file",
+            Some(rustls::Error::InvalidCertificate(_) | rustls::Error::General(_)) => "check the certificate's name and issuer, and the database's --tls-ca-file",
             Some(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure) | rustls::Error::PeerIncompatible(_)) => {
                 "the server offers no cipher or key type that the edge supports; allow TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM, and use an ordinary RSA, ECDSA or Ed25519 key"
             }

@@ -177,7 +177,11 @@ impl DocumentBuilder<'_> {
                 "props": [{"name": "method", "value": method}],
             })
         };
-        let activities: Vec<Value> = CHECKS.iter().map(activity).collect();
+        let activities: Vec<Value> = CHECKS
+            .iter()
+            .filter(|it| crate::checks::sessions::applies(it, self.evidence.setup.framework))
+            .map(activity)
+            .collect();
         let ssp = self.id("ssp");
         let mut resources = vec![json!({
             "uuid": ssp,

@@ -452,11 +452,22 @@ async fn sample(
     live: u64,
     is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
+    let is_scattered = scatter(relation, live).is_some();
     // If sampling across the whole table times out, fall back to its first rows.
     for scatter in scatter(relation, live).into_iter().chain([String::new()]) {
         match ask(upstream, &sample_query(relation, &scatter)).await {
             Ok(rows) if rows.is_empty() => {}
             Ok(mut rows) => {
+                // The table is larger than the server thinks, as after a loss of its statistics.
+                if rows.len() >= SAMPLE_ROWS_MAX as usize
+                    && !is_scattered
+                    && relation.kind != RelationKind::ForeignTable
+                {
+                    let counted = count_rows(upstream, relation).await?;
+                    if self::scatter(relation, counted).is_some() {
+                        return Box::pin(sample(upstream, relation, counted, is_standby)).await;
+                    }
+                }
                 empty_columns::add_values(upstream, relation, live, &mut rows).await?;
                 return Ok((SampleOutcome::Rows, rows));
             }
@@ -479,6 +490,26 @@ async fn sample(
         }
     }
     Ok((without_rows(relation, is_standby), Vec::new()))
+}
+
+/// Counts a table's rows, up to a number that is enough to choose a sampling rate. A table that cannot be counted has that many.
+async fn count_rows(
+    upstream: &mut UpstreamConnection,
+    relation: &Relation,
+) -> Result<u64, DatabaseReadError> {
+    const ENOUGH: u64 = 1_000_000;
+    let (schema, table) = (quoted(&relation.schema), quoted(&relation.name));
+    match ask(
+        upstream,
+        &format!(
+            "SELECT pg_catalog.count(*) FROM (SELECT FROM {schema}.{table} LIMIT {ENOUGH}) AS t"
+        ),
+    )
+    .await
+    {
+        Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
+        answer => super::only_text(answer?)?.parse().map_err(|_| DatabaseReadError::Shape),
+    }
 }
 
 /// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
