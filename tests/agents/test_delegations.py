@@ -72,6 +72,9 @@ def test_describe_marks_columns_and_results_are_bounded(dev):
     dev.apply_policy(COMPUTES_ON_MASKS)
     for _ in range(2):
         assert "is masked" in agent.call("query", sql=filtered)["notices"][0]
+    dev.apply_policy('@id("no-ssn") forbid (principal is Agent, action == Action::"Read", resource == Column::"shop/public/customers/ssn");')
+    described = {(table["name"], it["name"]) for table in agent.call("describe", search="customers tickets")["tables"] for it in table["columns"]}
+    assert set(columns) - described == {("public.customers", "ssn")} and not [name for name, _ in columns if name.endswith("_seq")]
     dev.apply_policy("")
     for sql in ["SELECT * FROM orders", "SELECT repeat('x', 1000000)"]:
         result = agent.call("query", sql=sql)

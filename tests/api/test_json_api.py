@@ -5,8 +5,6 @@ import hashlib
 import json
 import os
 import re
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import jsonschema
@@ -17,6 +15,8 @@ from approvals.helpers import wait_for_edge
 from sso.issuer import LoginIssuer
 from testkit import tools
 from testkit.paths import ROOT
+
+from .calls import call, send
 
 pytestmark = [pytest.mark.control]
 
@@ -32,24 +32,6 @@ def dev(new_dev):
 def programs():
     tools.debian("curl")
     return os.path.dirname(tools.venv("openapi", "schemathesis>=4,<5", "openapi-python-client"))
-
-
-def send(dev, line, body=None, who="ADMIN", **headers):
-    verb, path = line.split()
-    token = {"Authorization": f"Bearer {dev.env[f'WRIT_TOKEN_{who}']}"} if who else {}
-    headers = {"Content-Type": "application/json", **token, **{name.replace("_", "-"): value for name, value in headers.items()}}
-    data = json.dumps(body).encode() if isinstance(body, dict) else body
-    try:
-        return urllib.request.urlopen(urllib.request.Request(dev.env["WRIT_API_URL"] + path, data, headers, method=verb), timeout=60)
-    except urllib.error.HTTPError as error:
-        return error
-
-
-def call(dev, line, body=None, status=200, **options):
-    with send(dev, line, body, **options) as response:
-        reply = json.load(response)
-        assert (response.status, response.headers["Content-Type"]) == (status, f"application/{'' if status < 300 else 'problem+'}json"), reply
-        return reply
 
 
 def check_schema(name, value):

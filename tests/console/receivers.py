@@ -27,8 +27,10 @@ class Receiver(http.server.ThreadingHTTPServer):
         def log_message(self, *_):
             pass
 
-    def __init__(self, first=(), retry_after=None):
+    def __init__(self, first=(), retry_after=None, tls=None):
         super().__init__(("127.0.0.1", 0), self.Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.first, self.retry_after = iter(first), retry_after
         self.requests, self.status, self.url = [], 200, f"http://127.0.0.1:{self.server_port}/secret-path"
         threading.Thread(target=self.serve_forever, daemon=True).start()

@@ -18,12 +18,12 @@ def make_certificates(directory):
     def openssl(line):
         tools.run("openssl", *line.split(), cwd=directory)
 
-    def make(name, issuer, *extensions, subject="localhost", days=2, key="ec -pkeyopt ec_paramgen_curve:P-256"):
+    def make(name, issuer, *extensions, subject="localhost", days=2, key="ec -pkeyopt ec_paramgen_curve:P-256", signature=""):
         """Without extensions, OpenSSL before 3.2 makes a certificate of X.509 version 1."""
         openssl(f"req -new -nodes -newkey {key} -keyout {name}.key -out {name}.csr -subj /CN={subject}")
         (directory / "extensions").write_text("\n".join(extensions))
         signer = f"-CA {issuer}.crt -CAkey {issuer}.key -CAcreateserial" if issuer else f"-signkey {name}.key"
-        openssl(f"x509 -req -in {name}.csr -out {name}.crt -days {days} {signer} {'-extfile extensions' if extensions else ''}")
+        openssl(f"x509 -req -in {name}.csr -out {name}.crt -days {days} {signer} {signature} {'-extfile extensions' if extensions else ''}")
         chain = (directory / f"{name}.crt").read_text() + chains.get(issuer, "")
         (directory / f"{name}.chain").write_text(chain)
         chains[name] = chain if issuer else ""
@@ -43,6 +43,14 @@ def make_certificates(directory):
     make("rsa-v1", "root", key="rsa:2048")
     make("common-name", "root", LEAF)
     make("cloud-sql", "root", LEAF, subject="acme-prod:orders")
+    make("p521", None, CA, subject="p521", key="ec -pkeyopt ec_paramgen_curve:P-521")
+    make("p521-v1", "p521")
+    make("sha512-v1", "intermediate", signature="-sha512")
+    make("pss-v1", "root", signature="-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest")
+    make("pss-long-salt-v1", "root", signature="-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:max")
+    make("pss-key", "root", LOCALHOST, key="rsa-pss -pkeyopt rsa_keygen_bits:2048")
+    make("policies", "root", LOCALHOST, "certificatePolicies=critical,1.2.3.4")
+    make("netscape-server", "root", LOCALHOST, "nsCertType=server")
     assert "Version: 1 " in tools.run("openssl", "x509", "-in", directory / "rsa-v1.crt", "-noout", "-text")
 
     make("other", None, CA, subject="other")
@@ -51,6 +59,9 @@ def make_certificates(directory):
     make("client", "root", LOCALHOST, "extendedKeyUsage=clientAuth")
     make("signing", "root", LOCALHOST, "keyUsage=digitalSignature")
     make("wrong-usage", "root", LOCALHOST, "keyUsage=cRLSign", key="rsa:2048")
+    make("netscape-client", "root", LOCALHOST, "nsCertType=client")
+    make_issuer("client-root", None, CA, "extendedKeyUsage=clientAuth")
+    make_issuer("critical-root", None, CA, "1.2.3.4=critical,ASN1:NULL")
     make_issuer("forged", None, CA, subject="root", key="rsa:2048")
     make_issuer("leaf", "root", LEAF)
     make_issuer("old-leaf", "root")

@@ -28,6 +28,11 @@ ACCEPTED = {
     "common name only": ("common-name", "verify-full", "root", "1.3"),
     "right key usage": ("signing", "verify-full", "root", "1.3"),
     "Cloud SQL": ("cloud-sql", "verify-ca", "root", "1.3"),
+    "version 1 signed with P-521": ("p521-v1", "verify-full", "p521", "1.3"),
+    "version 1 signed with ECDSA-SHA512": ("sha512-v1", "verify-full", "root", "1.3"),
+    "version 1 signed with RSA-PSS": ("pss-v1", "verify-full", "root", "1.3"),
+    "critical certificate policies": ("policies", "verify-full", "root", "1.3"),
+    "Netscape type for servers": ("netscape-server", "verify-full", "root", "1.3"),
 }
 ISSUER, NAME = "Unknown ?Issuer", "not valid for name"
 # The server's certificate, the TLS mode, the CA file, and the cause in the edge's error.
@@ -46,6 +51,9 @@ REFUSED = {
     "expired root": ("expired-root-v3", "verify-full", "expired-root", "expired"),
     "signed by a leaf in the CA file": ("pinned-v3", "verify-full", "pinned", ISSUER),
     "path length of the root exceeded": ("too-deep-v3", "verify-full", "flat-root", ISSUER),
+    "root only for clients": ("client-root-v3", "verify-full", "client-root", "purpose"),
+    "root with an unknown critical extension": ("critical-root-v3", "verify-full", "critical-root", "extension"),
+    "Netscape type for clients": ("netscape-client", "verify-full", "root", "purpose"),
 }
 
 
@@ -62,17 +70,17 @@ def query(url, statement, **options):
         return cursor.fetchone()[0]
 
 
-def serve(dev, certificate, version="1.3"):
+def serve(dev, certificate, version="1.3", curve="prime256v1", ciphers="HIGH:!aNULL"):
     """Makes the server present this certificate to new connections."""
     settings = {"ssl": "on", "ssl_cert_file": f"{dev.work}/{certificate}.chain", "ssl_key_file": f"{dev.work}/{certificate}.key",
-                "ssl_max_protocol_version": f"TLSv{version}"}
+                "ssl_max_protocol_version": f"TLSv{version}", "ssl_ecdh_curve": curve, "ssl_ciphers": ciphers}
     login = {"user": "postgres", "password": dev.superuser_password(), "sslmode": "disable"}
     with contextlib.closing(psycopg2.connect(dev.url("DIRECT"), **login)) as connection:
         connection.autocommit = True
         for name, value in settings.items():
             connection.cursor().execute(f"ALTER SYSTEM SET {name} = %s", [value])
         connection.cursor().execute("SELECT pg_reload_conf()")
-    current = f"SELECT json_object_agg(name, setting) FROM pg_settings WHERE name IN {tuple(settings)}"
+    current = f"SELECT json_object_agg(name, current_setting(name)) FROM unnest(ARRAY{list(settings)}) name"
     until("the server to reload", lambda: query(dev.url("DIRECT"), current, **login) == settings)
 
 
@@ -128,6 +136,27 @@ def test_the_edge_refuses_a_certificate_that_libpq_refuses(dev, case):
         libpq_tls_version(dev, mode, ca)
     outcome = edge_outcome(dev, *apply_database(dev, mode, ca))
     assert re.search(cause, outcome, re.I), outcome
+
+
+@pytest.mark.parametrize("version", ["1.2", "1.3"])
+def test_the_edge_exchanges_keys_with_p521(dev, version):
+    serve(dev, "rsa-v1", version, curve="secp521r1")
+    assert libpq_tls_version(dev, "verify-full", "root") == f"TLSv{version}"
+    assert edge_outcome(dev, *apply_database(dev, "verify-full", "root")) == "connected"
+
+
+@pytest.mark.parametrize("certificate, version, ciphers", [("rsa-v1", "1.2", "DHE:kRSA"), ("pss-key", "1.3", "HIGH")])
+def test_the_error_names_an_unsupported_cipher_or_key_type(dev, certificate, version, ciphers):
+    """Some OpenSSL builds have no DHE ciphers. The edge does not support RSA key exchange either."""
+    serve(dev, certificate, version, ciphers=ciphers)
+    assert libpq_tls_version(dev, "verify-full", "root") == f"TLSv{version}"
+    assert "no cipher or key type that the edge supports" in edge_outcome(dev, *apply_database(dev, "verify-full", "root"))
+
+
+def test_the_error_names_an_unsupported_salt_length(dev):
+    serve(dev, "pss-long-salt-v1")
+    assert libpq_tls_version(dev, "verify-full", "root")
+    assert "RSA-PSS signature has a salt" in edge_outcome(dev, *apply_database(dev, "verify-full", "root"))
 
 
 @pytest.mark.control

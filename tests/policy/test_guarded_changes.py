@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from api.calls import call
 from approvals.helpers import approve, refusal, show, wait_for_edge, writ_json
 from console.browsing import open_console, shows
 from console.receivers import Receiver
@@ -317,6 +318,47 @@ def test_draining_an_edge_is_immediate_and_resuming_it_waits(dev):
     assert events(dev, "edge_resumed") == [] and not accepts()
     approve(dev, request, "DBA2")
     until("new sessions", accepts)
+
+
+def test_a_second_drain_outdates_a_request_to_resume(dev):
+    dev.writ("edges", "drain", "edge-1", token="ADMIN")
+    request = dev.requested("edges", "resume", "edge-1")
+    dev.writ("edges", "drain", "edge-1", token="DBA2")
+    assert "its objects have changed" in refusal(dev, "approvals", "approve", request, token="DBA2")
+    dev.approved("edges", "resume", "edge-1")
+    until("new sessions", lambda: dev.psql("DEVELOPER", "SELECT 1", check=False).returncode == 0)
+
+
+def test_a_retry_after_the_approval_does_not_repeat_the_change(dev):
+    dev.writ("identities", "add", "user:retried", token="ADMIN")
+    promote = lambda status, key: call(dev, "PUT /principals/user:retried/groups", {"groups": ["dba"]}, status, Idempotency_Key=key)
+    approve(dev, promote(202, "approved")["approval"], "DBA2")
+    promote(200, "approved")
+    dev.approved("identities", "groups", "user:retried", "--none")
+    requests = events(dev, "approval_requested")
+    promote(200, "approved")
+    assert principal(dev, "user:retried")["groups"] == [] and events(dev, "approval_requested") == requests
+    promote(202, "another")
+
+
+def test_a_retry_after_a_denial_makes_no_new_request(dev):
+    add = lambda status, key: call(dev, "POST /principals", {"id": "user:denied", "groups": ["dba"]}, status, Idempotency_Key=key)
+    request = add(202, "denied")["approval"]
+    dev.writ("approvals", "deny", request, "--reason", "a test", token="DBA2")
+    assert f"{request}, which has ended" in add(409, "denied")["detail"]
+    assert add(202, "after-denial")["approval"] != request
+
+
+def test_a_retry_collects_an_approved_secret_and_issues_no_second_one(dev):
+    dev.writ("identities", "add", "user:invited", token="ADMIN")
+    invite = lambda status, key: call(dev, "POST /invitations", {"principal": "user:invited"}, status, Idempotency_Key=key)
+    waiting = invite(202, "secret")
+    assert invite(202, "secret") == waiting
+    approve(dev, waiting["approval"], "DBA2")
+    invitation = invite(200, "secret")["invitation"]
+    assert invite(200, "secret")["invitation"] == invitation
+    Machine(dev).writ("login", "--invitation", invitation)
+    assert invite(202, "second-secret")["approval"] != waiting["approval"]
 
 
 def test_a_request_cannot_be_approved_after_its_object_has_changed(dev):

@@ -33,6 +33,13 @@ def test_mistakes_in_the_values_are_named():
         assert key.split(".")[-1] in problem(BUCKET, f"--set={key}=1")
 
 
+def test_proxies_and_the_public_address_of_the_lake_reach_the_configuration():
+    manifests = run(programs() / "helm", "template", "writ", CHART, "--kube-version=1.34.0", BUCKET,
+                    "--set=lake.hostName=lake,lake.publicAddress=audit.example.com:443,controlPlane.options.trusted_proxies={10.0.1.0/24}").stdout
+    for line in 'lake_public_address = "audit.example.com:443"', 'host_names = ["lake","audit.example.com","localhost"]', 'trusted_proxies = ["10.0.1.0/24"]':
+        assert line in manifests
+
+
 def test_install_upgrade_and_roll_back(cluster):
     everything = [BUCKET, "--set=serviceMonitor.enabled=true,edge.persistence.enabled=false,edge.maskKeySecret=mask,environments.staging.replicas=1",
                   "--set=controlPlane.console.url=https://writ.example.com,controlPlane.console.existingSecret=tls",

@@ -63,7 +63,7 @@ class Site:
 
     def localized(self, text):
         """Replaces the guide's host names, and its database's address."""
-        text = text.replace("db.example.org", "127.0.0.1").replace("port: 5432", f"port: {self.database.port}").replace("verify-full", "disable")
+        text = text.replace("db.example.org", "127.0.0.1").replace("port: 5432", f"port: {self.database.port}").replace("tls: verify-full", "tls: disable")
         return re.sub(r"(\w+)\.example\.org", lambda host: self.address(host[1]), text)
 
     def __call__(self, name):

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from network.relays import Relay
 from testkit import install_guide
 from testkit.dev import until
 
@@ -107,6 +108,16 @@ def test_joining_nodes_inherit_the_ports_of_the_cluster(site):
     assert listening_ports(site("edge1"), "edge") == {base + 1, base + 5}
     assert listening_ports(site("edge2"), "edge") == {base + 11, base + 15}
     until("the lake to answer", lambda: first.output("writ audit sql 'SELECT 1'"), interval=0.5, ignore=AssertionError)
+
+
+def test_users_reach_the_lake_at_its_public_address(site):
+    server, relay = site("writ"), Relay(site.block + 3, site.address("writ"))
+    server.env["WRIT_CONTROL_PLANE_LAKE_PUBLIC_ADDRESS"] = f"localhost:{relay.port}"
+    server.output(f"writ init --host writ.example.org --alt-name localhost --admin ada --port-base {site.block}")
+    site("ada").output("writ join", server.output("writ identities invite user:ada"))
+    until("the lake to answer", lambda: site("ada").output("writ audit sql 'SELECT 1'"), interval=0.5, ignore=AssertionError)
+    assert relay.accepted
+    assert "certificate" in site("ada").run(f"WRIT_LAKE=127.0.0.1:{relay.port} writ audit sql 'SELECT 1'").stderr
 
 
 def test_commands_find_the_edge_and_the_lake_on_custom_ports(site):

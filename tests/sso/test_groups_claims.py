@@ -76,6 +76,7 @@ class Account(Machine):
     pytest.param({"Engineering": {"1001": "example.com"}}, ["developers"], id="the keys of Zitadel"),
     pytest.param([{"id": "7", "name": GROUP_ID}], [], id="a name that imitates a mapped UUID"),
     pytest.param([{"id": 77, "name": "Sales"}], ["analysts"], id="an ID that is not a UUID"),
+    pytest.param([{"name": GROUP_ID}], ["analysts"], id="an ID in an object that has only a name"),
     pytest.param(["77"], ["analysts"], id="a plain ID"),
     pytest.param([{"id": "7", "name": "77"}, {"id": "8", "name": "id:77"}], [], id="names that imitate a mapped ID"),
     pytest.param(["id:77"], [], id="a plain name that imitates a mapping"),
@@ -87,8 +88,9 @@ def test_a_known_form_grants_the_mapped_groups(dev, provider, value, groups):
     assert user.groups() == groups
 
 
-def test_a_login_is_refused_if_a_mapping_uses_an_id_as_a_name(dev, provider):
-    done = Account(dev, provider()).log_in({"groups": [{"id": 42, "name": "Sales"}]}, check=False)
+@pytest.mark.parametrize("group", [{"id": 42, "name": "Sales"}, {"id": 7, "name": "42"}], ids=["the ID", "a name that imitates it"])
+def test_a_login_is_refused_if_a_mapping_uses_an_id_as_a_name(dev, provider, group):
+    done = Account(dev, provider()).log_in({"groups": [group]}, check=False)
     assert done.returncode != 0 and 'can map "id:42"' in done.stderr
 
 

@@ -62,7 +62,7 @@ def _cached(directory, packages, install):
         if not stamp.exists() or stamp.read_text() != wanted:
             print(f"tests: installing {' '.join(packages)}", file=sys.stderr, flush=True)
             shutil.rmtree(directory, ignore_errors=True)
-            directory.mkdir()
+            directory.mkdir(parents=True)
             install()
             stamp.write_text(wanted)
     return directory
@@ -100,9 +100,9 @@ def npm(name, *packages):
     return _cached(directory, packages, lambda: run("npm", "install", "--prefix", directory, "--no-audit", "--no-fund", "--silent", *packages))
 
 
-def conda(name, *packages):
+def conda(name, *packages, cache=CACHE):
     """Installs packages from conda-forge, which needs micromamba, and returns their `bin` directory."""
-    directory = CACHE / f"conda-{name}"
+    directory = cache / f"conda-{name}"
     command = ["micromamba", "create", "--quiet", "--yes", "--prefix", directory / "env", "--override-channels", "--channel", "conda-forge"]
     return _cached(directory, packages, lambda: run(*command, *packages)) / "env/bin"
 
@@ -132,11 +132,22 @@ def haproxy():
     return unpacked("haproxy") / "usr/sbin/haproxy"
 
 
+def nginx():
+    """Returns the path of nginx."""
+    return unpacked("nginx") / "usr/sbin/nginx"
+
+
 def postgres(major):
     """Installs another major version of the PostgreSQL server and returns its `bin` directory."""
     nodejs()
     with _lock(f"postgres-{major}"):
         return run(ROOT / "tests/testkit/postgres-build", str(major))
+
+
+def conda_postgres(major):
+    """Installs conda-forge's PostgreSQL outside the home directory, which its user cannot enter. Returns its `bin` directory."""
+    cache = pathlib.Path(os.environ.get("WRIT_POSTGRES_BUILDS") or "/var/tmp/writ-postgres")
+    return conda(f"postgresql-{major}", f"postgresql={major}", cache=cache)
 
 
 def postgres_tests(*options):

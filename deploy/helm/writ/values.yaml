@@ -57,6 +57,7 @@ controlPlane:
     existingSecret: ""
   service: {type: ClusterIP, annotations: {}}
   persistence: {size: 10Gi, storageClass: ""}
+  # More options for control-plane.toml, such as `trusted_proxies: [10.0.1.0/24]`.
   options: {}
   resources:
     requests: {cpu: 250m, memory: 512Mi}
@@ -75,6 +76,8 @@ lake:
   existingSecret: ""
   # The name at which all nodes and auditors reach the lake. The default is the Service's name in this cluster.
   hostName: ""
+  # The HOST:PORT at which users reach the lake's SQL port, if it differs. The host is added to the certificate.
+  publicAddress: ""
   service: {type: ClusterIP, annotations: {}}
   # The volume holds the checkpoint key and a copy of the bucket's files.
   persistence: {size: 50Gi, storageClass: ""}

@@ -22,6 +22,9 @@ service_account = "{{ $.root.Release.Namespace }}:{{ $name }}-{{ .id }}"
 listen = "0.0.0.0:7400"
 lake_ingest = "{{ include "writ.lakeHost" . }}:7402"
 lake_sql = "{{ include "writ.lakeHost" . }}:7403"
+{{- with .Values.lake.publicAddress }}
+lake_public_address = {{ toJson . }}
+{{- end }}
 first_admin = {{ toJson $values.firstAdmin }}
 {{- with $values.oidc.issuer }}
 oidc_issuer = {{ toJson . }}

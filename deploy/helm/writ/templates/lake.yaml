@@ -1,7 +1,7 @@
 {{- define "writ.lakeConfig" }}
 ingest_listen = "0.0.0.0:7402"
 sql_listen = "0.0.0.0:7403"
-host_names = {{ list (include "writ.lakeHost" .) "localhost" | toJson }}
+host_names = {{ list (include "writ.lakeHost" .) (splitList ":" .Values.lake.publicAddress | first) "localhost" | compact | uniq | toJson }}
 bucket = {{ required "set lake.bucket to the bucket for the audit log, as s3://NAME/PREFIX" .Values.lake.bucket | toJson }}
 {{ include "writ.nodeOptions" . }}
 {{- end }}

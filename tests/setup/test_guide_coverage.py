@@ -1,0 +1,27 @@
+"""Each page of docs/guides is run on an installation made by `writ init` and `writ join`, or is listed here with a reason."""
+
+import pytest
+
+from testkit.paths import ROOT
+
+from . import test_admin_guides, test_guides
+
+pytestmark = [pytest.mark.control, pytest.mark.quick]
+
+RUN_BY_TEST_INSTALL = "guides/install"
+NOT_RUN = {
+    "guides/containers": "It installs with the container image. See release/test_image.py.",
+    "guides/drivers": "Its only command runs drivers/test_matrix.py.",
+    "guides/kubernetes": "It installs with the Helm chart. See release/test_chart.py.",
+    "guides/load-balancers": "It needs HAProxy and nginx. See network/test_load_balancers.py.",
+    "guides/managed-databases": "It needs a cloud account or Vault. See credentials/.",
+    "guides/regions": "Its commands start their own cluster with deploy/regions. See e2e/test_regions.py.",
+    "guides/tracing": "It has settings, but no commands. See e2e/test_tracing.py.",
+}
+
+
+def test_every_guide_is_run_on_an_installation_or_listed_with_a_reason():
+    pages = [str(path.relative_to(ROOT / "docs").with_suffix("")) for path in (ROOT / "docs/guides").rglob("*.md")]
+    listed = [RUN_BY_TEST_INSTALL, *test_guides.PAGES, *test_admin_guides.PAGES, *NOT_RUN]
+    assert sorted(pages) == sorted(path for path in listed if path.startswith("guides/")), "list each page once, in PAGES or NOT_RUN"
+    assert all(NOT_RUN.values())
