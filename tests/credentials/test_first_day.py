@@ -93,7 +93,8 @@ def approve_in_the_console(chromium, requester, approver):
     page.goto(link)
     page.goto(link.split("/login")[0] + "/inbox")
     with ThreadPoolExecutor() as threads:
-        held = threads.submit(requester.output, "writ connect shop -- -c 'ALTER TABLE products ADD COLUMN nickname text'")
+        # The load reads another table. A masked read that races with DDL on its own table can be withheld, whatever the password.
+        held = threads.submit(requester.output, "writ connect shop -- -c 'ALTER TABLE order_items ADD COLUMN nickname text'")
         shows(page, "nickname")
         [request] = json.loads(approver.output("writ approvals list --json"))
         page.goto(link.split("/login")[0] + f"/approvals/{request['id']}")

@@ -180,9 +180,10 @@ def test_an_administrator_chooses_the_scopes_and_parameters_of_a_login(dev):
 
 def test_a_withheld_group_refuses_logins_and_renewals_only_if_it_may_restrict(dev, provider):
     """The last test of this module, because it turns the two-administrator rule on."""
-    for group in "interns", "readers", "support", "pii-readers":
+    for group in "interns", "readers", "support", "pii-readers", "auditors", "dba":
         dev.writ("identity-providers", "map", provider().name, group, group, token="ADMIN")
     dev.apply_policy("""@id("restricts") forbid (principal in Group::"interns", action == Action::"Export", resource);
+                        @id("built-in") forbid (principal in Group::"auditors", action == Action::"Write", resource);
                         @id("grants") permit (principal in Group::"support", action == Action::"Read", resource);""")
     dev.writ("databases", "add", "crm", "--environment", "prod", "--owner", "dba", "--host", "db.invalid", "--username", "app",
              "--role", "group:readers=reader", token="ADMIN", check=False)  # It is added, but unreachable.
@@ -190,6 +191,7 @@ def test_a_withheld_group_refuses_logins_and_renewals_only_if_it_may_restrict(de
     user, claims = Account(dev, provider()).provision(), {"groups": ["Engineering"]}
     user.push_group("support")
     user.push_group("pii-readers")
+    user.push_group("dba")
     user.log_in(claims)
     assert user.groups() == ["developers"]
 
@@ -210,3 +212,6 @@ def test_a_withheld_group_refuses_logins_and_renewals_only_if_it_may_restrict(de
     assert "membership of readers is not approved" in user.log_in(claims, check=False).stderr
     user.log_in({"groups": ["Engineering", "readers"]})
     assert user.groups() == ["developers", "interns", "readers"]
+
+    user.push_group("auditors")
+    assert "membership of auditors is not approved" in user.log_in({"groups": ["Engineering", "readers"]}, check=False).stderr
