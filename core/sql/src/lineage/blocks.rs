@@ -109,6 +109,8 @@ struct BlockFlow {
     tables: BTreeSet<String>,
     /// The names from which each variable, or each field of a record, is computed.
     variables: Vec<(String, BTreeSet<String>)>,
+    /// The sources of each result of all queries so far, by position. Any of them may be a cursor's.
+    fetchable: Vec<BTreeSet<String>>,
     found: Vec<ColumnAssignment>,
 }
 
@@ -117,12 +119,24 @@ impl BlockFlow {
         let (tables, results) = query_sources(query);
         self.tables.extend(tables);
         self.variables.extend(variables.into_iter().zip(results.iter().map(|it| it.1.clone())));
+        self.fetchable.resize(self.fetchable.len().max(results.len()), BTreeSet::new());
+        self.fetchable.iter_mut().zip(&results).for_each(|(all, it)| all.extend(it.1.clone()));
         self.variables.extend(results);
     }
 
     fn statement(&mut self, words: &[Word<'_>]) {
         // RETURNING … INTO is not SQL.
-        let words = split_at(words, &[T::Returning]).map_or(words, |it| it.0);
+        let (words, returning) = split_at(words, &[T::Returning]).unwrap_or((words, &[]));
+        if let Some(([_, values @ ..], into)) = split_at(returning, &[T::Into]) {
+            // The table is one of these names. The others match no table.
+            self.tables.extend(words.iter().map(name));
+            self.store(&format!("SELECT {}", text(values)), targets(into).0);
+        }
+        if let Some((_, into)) =
+            split_at(words, &[T::Fetch]).and_then(|it| split_at(it.1, &[T::Into]))
+        {
+            self.variables.extend(targets(into).0.into_iter().zip(self.fetchable.clone()));
+        }
         if let Some((_, write)) =
             split_at(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
         {
@@ -162,7 +176,7 @@ pub(super) fn assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
             None => flow.statement(part),
         }
     }
-    let BlockFlow { tables, variables, mut found } = flow;
+    let BlockFlow { tables, variables, mut found, fetchable: _ } = flow;
     for assignment in &mut found {
         assignment.source_tables.extend(tables.clone());
         assignment.source_columns =
@@ -179,6 +193,9 @@ mod tests {
     fn a_value_is_followed_through_variables_and_dynamic_sql() {
         for (is_copied, body) in [
             (true, "SELECT id, pay INTO STRICT a, b FROM staff; c := b * 12; UPDATE t SET x = c"),
+            (true, "OPEN q FOR SELECT id, pay FROM staff; FETCH q INTO a, b; UPDATE t SET x = b"),
+            (false, "OPEN q FOR SELECT id, pay FROM staff; FETCH q INTO a, b; UPDATE t SET x = a"),
+            (true, "DELETE FROM staff RETURNING id, pay * 2 INTO a, b; UPDATE t SET x = b"),
             (false, "SELECT id, pay INTO a, b FROM staff; c := a * 12; UPDATE t SET x = c"),
             (
                 true,
