@@ -179,7 +179,8 @@ def test_harden_creates_roles_that_log_in_with_rds_tokens(dev, aws, rds):
     harden = ("databases", "harden", shop.name, "--apply", "--restricted-password-from", "rds-iam", "--writer-password-from", "rds-iam")
     assert "to credential_hosts" in dev.writ(*harden, token="ADMIN", env=aws.variables, check=False).stderr
     lists = {"WRIT_EDGE_CREDENTIAL_SOURCES": "rds-iam", "WRIT_EDGE_CREDENTIAL_HOSTS": f"localhost:{rds.port}"}
-    dev.writ(*harden, token="ADMIN", env=aws.variables | lists)
+    done = dev.writ(*harden, token="ADMIN", env=aws.variables | lists)
+    assert f'restricted: {{username: "{shop.name}_restricted", password_from: "rds-iam"}}' in done.stderr
     until("the restricted role", lambda: shop.query(who="ANALYST") == f"{shop.name}_restricted", ignore=psycopg2.Error)
     members = f"SELECT count(*) FROM pg_authid WHERE rolname ^@ '{shop.name}' AND rolpassword IS NULL AND pg_has_role(oid, 'rds_iam', 'MEMBER')"
     assert query(dev.url("DIRECT"), members, user="postgres", password=dev.superuser_password()) == 2

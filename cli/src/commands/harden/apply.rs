@@ -106,8 +106,11 @@ pub(super) async fn run(
     note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
     if roles.iter().any(|role| !role.is_in_use) {
         note(
-            "If a writ.yaml lists this database, add `restricted` and `writer` there, or `writ apply` removes them.",
+            "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
         );
+        for (key, login) in [("restricted", &entry.restricted), ("writer", &entry.writer)] {
+            login.iter().for_each(|it| note(&format!("  {key}: {}", as_yaml(it))));
+        }
     }
     let problems =
         problem_rows(&read_all(&connect_to_edge(settings, edge, name).await?, roles).await?);
@@ -160,4 +163,17 @@ async fn create_roles(
         note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
     }
     Ok(())
+}
+
+/// Returns a login as `writ.yaml` declares it.
+fn as_yaml(login: &v1::LimitedLogin) -> String {
+    use v1::credential_ref::From;
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    let password = match login.credential.as_ref().and_then(|it| it.from.as_ref()) {
+        Some(From::File(it)) => format!(", password_file: {}", quoted(it)),
+        Some(From::Variable(it)) => format!(", password_variable: {}", quoted(it)),
+        Some(From::Vault(it) | From::Cloud(it)) => format!(", password_from: {}", quoted(it)),
+        Some(From::None(_)) | None => String::new(),
+    };
+    format!("{{username: {}{password}}}", quoted(&login.username))
 }
