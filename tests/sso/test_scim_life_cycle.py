@@ -77,6 +77,16 @@ def test_answers_and_filters_show_whether_the_user_is_enabled_in_writ(dev):
         assert [it["active"] for it in (*found, scim(dev, "GET", path))] == [active, active]
 
 
+def test_removing_or_omitting_the_active_attribute_does_not_enable_the_user(dev):
+    user = Employee(dev)
+    path = provision(dev, user)
+    patch(dev, path, DEACTIVATE)
+    without = patch(dev, path, {"op": "remove", "path": "active"})
+    assert "active" not in without and principal(dev, user.id)["disabled"]
+    assert scim(dev, "PUT", path, without)["active"] is False
+    assert patch(dev, path, ACTIVATE)["active"]
+
+
 def test_the_answer_shows_a_disabled_user_although_the_request_had_no_active_attribute(dev):
     user = Employee(dev)
     scim(dev, "DELETE", provision(dev, user))

@@ -122,10 +122,11 @@ impl DirectoryReader<'_> {
             "created": (self.format_time)(resource.created),
             "lastModified": (self.format_time)(resource.modified),
         });
-        let principal =
-            self.directory.users.get(id).and_then(|it| self.principals.get(&it.principal));
-        if let Some(principal) =
-            principal.filter(|it| it.disabled || resource.attributes.contains_key("active"))
+        // A provider that removed the attribute sees it again only if somebody else disabled the user.
+        if let Some(user) = self.directory.users.get(id)
+            && let Some(principal) = self.principals.get(&user.principal)
+            && (resource.attributes.contains_key("active")
+                || (principal.disabled && !user.disabled_by_scim))
         {
             rendered["active"] = json!(!principal.disabled);
         }

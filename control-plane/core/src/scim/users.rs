@@ -30,7 +30,7 @@ pub(super) fn decide(
         ScimWrite::Delete => return delete(context, id, known()?),
     };
     let created = before.map_or(context.at, |user| user.resource.created);
-    let resource = ScimResource { attributes, created, modified: context.at };
+    let mut resource = ScimResource { attributes, created, modified: context.at };
     if directory.by_name.get(&resource.name_key()).is_some_and(|other| other != id) {
         return Err(refusal("uniqueness", "another user has this userName"));
     }
@@ -61,6 +61,10 @@ pub(super) fn decide(
     }
     if active == Some(false) {
         events.extend(context.disable_account_owner(&resource, &principal)?);
+    }
+    // Omitting the attribute enables nobody, and the answer must say so.
+    if disabled_by_scim && !matches!(write, ScimWrite::Patch(_)) {
+        resource.attributes.entry("active".to_owned()).or_insert(false.into());
     }
     if !events.is_empty() || before.is_none_or(|it| it.resource.attributes != resource.attributes) {
         let user = ScimUser { resource, principal, disabled_by_scim };
