@@ -332,11 +332,15 @@ def test_a_second_drain_outdates_a_request_to_resume(dev):
 def test_a_retry_after_the_approval_does_not_repeat_the_change(dev):
     dev.writ("identities", "add", "user:retried", token="ADMIN")
     promote = lambda status, key: call(dev, "PUT /principals/user:retried/groups", {"groups": ["dba"]}, status, Idempotency_Key=key)
-    approve(dev, promote(202, "approved")["approval"], "DBA2")
+    request = promote(202, "approved")["approval"]
+    assert promote(202, "joined")["approval"] == request
+    approve(dev, request, "DBA2")
     promote(200, "approved")
+    promote(200, "changed-nothing")
     dev.approved("identities", "groups", "user:retried", "--none")
     requests = events(dev, "approval_requested")
-    promote(200, "approved")
+    for key in "approved", "joined", "changed-nothing":
+        promote(200, key)
     assert principal(dev, "user:retried")["groups"] == [] and events(dev, "approval_requested") == requests
     promote(202, "another")
 

@@ -5,8 +5,7 @@ use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::gate::effects::ChangedValue;
 use writ_control_core::{
-    ActorName, Approval, ApprovalStatus, Command, Event, Refusal, Submission, UnapprovedChange,
-    decide,
+    ActorName, Approval, ApprovalStatus, Command, Refusal, Submission, UnapprovedChange, decide,
 };
 use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest};
@@ -90,14 +89,13 @@ impl AdminHandler {
                 }
             }
         };
-        let digest = needed.digest;
         let requested = |it: &Approval| requested(&self.leader.state(), self.leader.log_time(), it);
-        let pending =
-            || self.leader.state().pending_change(digest, self.leader.log_time()).map(requested);
-        if let Some(known) = pending() {
-            return Err(known);
-        }
         if let Some(proposed) = needed.change.policies.clone() {
+            let state = self.leader.state();
+            let pending = state
+                .pending_change(needed.digest, self.leader.log_time())
+                .and_then(|it| it.request.config.as_ref());
+            let plan = pending.map_or(plan, |it| it.plan.clone());
             if plan.is_empty() {
                 return Err(waiting(
                     "a second administrator must approve this policy; send it with its plan"
@@ -110,7 +108,7 @@ impl AdminHandler {
         }
         let id = self.request_change(caller, command, needed).await?;
         let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));
-        Err(new.or_else(pending).unwrap_or_else(|| {
+        Err(new.unwrap_or_else(|| {
             Status::aborted("the request was just decided; see `writ approvals list --all`")
         }))
     }
@@ -118,10 +116,7 @@ impl AdminHandler {
     /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.
     /// `None` means that the command must run again, to collect its secret.
     fn current_outcome(&self, outcome: CommandOutcome) -> Result<Option<CommandOutcome>, Status> {
-        let made = outcome.events.iter().find(
-            |it| matches!(it, Event::ApprovalRequested { request, .. } if request.config.is_some()),
-        );
-        let Some(id) = made.and_then(Event::approval) else { return Ok(Some(outcome)) };
+        let Some(id) = &outcome.awaited else { return Ok(Some(outcome)) };
         let state = self.leader.state();
         let ended = || {
             Status::failed_precondition(format!(
@@ -138,6 +133,7 @@ impl AdminHandler {
                     events: Vec::new(),
                     last: state.last,
                     epoch: state.epoch,
+                    awaited: None,
                 }))
             }
             ApprovalStatus::Granted | ApprovalStatus::Used => Ok(None),
@@ -173,7 +169,7 @@ impl AdminHandler {
         tokio::task::spawn_blocking(diff).await.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Makes the request. Returns its id, unless an equal request is pending.
+    /// Makes the request. Returns its id, or that of an equal request that is pending.
     async fn request_change(
         &self,
         caller: &Caller,
@@ -199,8 +195,7 @@ impl AdminHandler {
             .submit(caller.name(), request.into())
             .await
             .map_err(|error| status(&error))?;
-        // A retried call gets the events of its first attempt, which had another id.
-        Ok(outcome.events.iter().find_map(Event::approval).cloned())
+        Ok(outcome.awaited)
     }
 
     /// Decrypts the command of a request, if it has one that this version can read.

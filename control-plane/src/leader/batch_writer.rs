@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
+use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::{
     ActorName, Command, ControlState, Event, EventEnvelope, Refusal, Submission, decide, identity,
     seal,
@@ -69,7 +70,7 @@ struct DecidedBatch {
     head: Arc<ControlState>,
     commands: Vec<(QueuedCommand, CommandResult)>,
     /// The number of leading commands that were decided on committed state. The rest depend on this
-    /// batch's events.
+    /// batch's events or idempotency keys.
     certain: usize,
 }
 
@@ -106,11 +107,11 @@ pub(crate) struct OutcomeLookup {
 impl OutcomeLookup {
     /// Returns the outcome of `request` if it has already been applied.
     fn outcome(&self, request: &str) -> Option<CommandOutcome> {
-        let DedupEntry { events, last, epoch, .. } = self.answered.get(request)?;
+        let DedupEntry { events, last, epoch, awaited, .. } = self.answered.get(request)?;
         let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
         let events = self.store.events(first, events).ok()?;
         let events = events.into_iter().map(|envelope| envelope.event.clone()).collect();
-        Some(CommandOutcome { events, last, epoch })
+        Some(CommandOutcome { events, last, epoch, awaited })
     }
 }
 
@@ -147,7 +148,13 @@ fn decide_one(
         let next = Arc::make_mut(&mut next);
         sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
     }
-    Ok((CommandOutcome { events, last: next.last, epoch: next.epoch }, sealed, next))
+    let awaited = match &waiting.submission.command {
+        Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => {
+            next.pending_change(change.digest, waiting.submission.at).map(|it| it.id.clone())
+        }
+        _ => None,
+    };
+    Ok((CommandOutcome { events, last: next.last, epoch: next.epoch, awaited }, sealed, next))
 }
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
@@ -180,7 +187,9 @@ fn decide_together(
         && let Some(mut next) = waiting.pop_front()
     {
         next.submission.at = clock.time(decided.head.log.at);
-        if decided.batch.events.is_empty() {
+        let is_keyed = next.request.as_deref().and_then(idempotency_scope).is_some();
+        if decided.batch.events.is_empty() && !is_keyed && decided.certain == decided.commands.len()
+        {
             decided.certain += 1;
         }
         let request = next.request.clone();
@@ -193,12 +202,15 @@ fn decide_together(
         let answer =
             decide_one(&decided.head, &next, known_to_all).map(|(outcome, events, head)| {
                 bytes += events.iter().map(|event| event.stored().len()).sum::<usize>();
-                let request = request.filter(|_| !events.is_empty());
+                // A client may retry much later, when a command that changed nothing would change something.
+                let request =
+                    request.filter(|it| !events.is_empty() || idempotency_scope(it).is_some());
                 decided.batch.answered.extend(request.map(|request| DedupEntry {
                     request,
                     events: outcome.events.len(),
                     last: outcome.last,
                     epoch: outcome.epoch,
+                    awaited: outcome.awaited.clone(),
                 }));
                 decided.batch.events.extend(events);
                 decided.head = head;
@@ -256,7 +268,7 @@ impl BatchWriter {
     /// commands so that they are decided again.
     async fn write(&self, decided: DecidedBatch, is_last: bool) -> Option<Vec<QueuedCommand>> {
         let DecidedBatch { batch, head, commands, certain } = decided;
-        let written = match batch.events.is_empty() {
+        let written = match batch.events.is_empty() && batch.answered.is_empty() {
             true => Ok(ApplyOutcome::Done),
             false => {
                 self.prepared.put(head);

@@ -1,7 +1,7 @@
 //! The results of submitting a command.
 
 use writ_control_core::{ChainError, Event, Refusal};
-use writ_model::{Epoch, EventSeq};
+use writ_model::{ApprovalId, Epoch, EventSeq};
 
 /// The result of a successful command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,6 +12,8 @@ pub struct CommandOutcome {
     pub last: EventSeq,
     /// The epoch after the command.
     pub epoch: Epoch,
+    /// The request for a second administrator's approval that the command made or found.
+    pub awaited: Option<ApprovalId>,
 }
 
 /// An error from submitting a command.

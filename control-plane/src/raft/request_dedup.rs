@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use writ_model::{Epoch, EventSeq};
+use writ_model::{ApprovalId, Epoch, EventSeq};
 
 /// Maximum number of results kept. Retries arrive within seconds.
 const ANSWERS_KEPT_MAX: usize = 8_192;
@@ -24,6 +24,9 @@ pub struct DedupEntry {
     pub last: EventSeq,
     /// The epoch after the command.
     pub epoch: Epoch,
+    /// The request for a second administrator's approval that the command made or found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited: Option<ApprovalId>,
 }
 
 /// A bounded cache of the most recent command results.
