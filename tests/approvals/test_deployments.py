@@ -33,6 +33,7 @@ def test_one_approval_covers_a_migration_and_nothing_after_it(dev, tmp_path):
     run = Deployment(dev, *psql(
         "CREATE EXTENSION citext", SSN, "BEGIN; ALTER TABLE orders ADD note citext; UPDATE orders SET note = 'x'; COMMIT",
         "DO $$ BEGIN CREATE TABLE spare AS SELECT id, ssn AS a FROM customers; CREATE TABLE figures AS SELECT salary AS b FROM staff; END $$",
+        "CREATE TABLE crew (email text, team text); INSERT INTO crew VALUES ('ann@example.com', 'Platform')",
         "CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'"), options=["--plan", tmp_path / "plan.sql", "--commit", "abc123"], approver=None)
     shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
     assert all(it in shown for it in ("owner's access", "inside DO blocks", "Claimed plan", "adds a column", "abc123", "user:dana")), shown
@@ -40,14 +41,14 @@ def test_one_approval_covers_a_migration_and_nothing_after_it(dev, tmp_path):
     approve(dev, run.id, "ADMIN")
     output = run.end()
     for line in (dev.direct(SSN), f"{dev.env['WRIT_CONSOLE']}/approvals/{run.id}", "column orders.note: added", "table spare: added",
-                 "function one(): added", "spare.a: pii.national_id", "a copy of staff.salary", "no problems"):
+                 "function one(): added", "spare.a: pii.national_id", "a copy of staff.salary", "crew.team: masked until it is classified", "no problems"):
         assert line in output, output
 
     wait_for_edge(dev)
     assert dev.psql("DEVELOPER", SSN, "SELECT a FROM spare LIMIT 1", "SELECT b FROM figures LIMIT 1") == "***-**-****\n***-**-****\n0"
     deny(dev, dev.hold("DROP TABLE spare"))
     records = f"SELECT 1 FROM statements WHERE delegation_id = '{run.id}' AND approval_id = '{run.id}' AND actor_user = 'user:dana'"
-    until("the records", lambda: len(dev.lake(records)) == 5, 60, 0.5)
+    until("the records", lambda: len(dev.lake(records)) == 6, 60, 0.5)
     until("the statements", lambda: re.search(r"CREATE FUNCTION +CREATE FUNCTION one", dev.writ("approvals", "show", run.id, token="ADMIN").stdout), 60)
 
     pack, end = dev.work / "pack", now()

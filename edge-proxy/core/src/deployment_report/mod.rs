@@ -119,6 +119,9 @@ pub struct DatabaseSnapshot {
     objects: BTreeMap<String, ObjectDefinition>,
     #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     tags: BTreeMap<ColumnRef, Tag>,
+    /// The columns that are masked until the edge has seen enough of their values.
+    #[serde(default)]
+    unclassified: BTreeSet<ColumnRef>,
     /// Never stored, because a short value can be guessed from its hash.
     #[serde(skip)]
     samples: BTreeMap<ColumnRef, BTreeSet<i64>>,
@@ -254,7 +257,8 @@ impl DatabaseSnapshot {
                 (identity, ObjectDefinition { name, owner, is_code: is_code == "t", shown, digest })
             })
         });
-        let tagged = state.sensitive().iter().filter(|it| it.tag.as_str() != UNCLASSIFIED);
+        let (tagged, unclassified): (Vec<_>, Vec<_>) =
+            state.sensitive().iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
         Self {
             catalog: Arc::clone(&state.catalog),
             columns: state
@@ -265,7 +269,8 @@ impl DatabaseSnapshot {
                 .flat_map(|table| table.columns.iter().map(|it| key(table, it)))
                 .collect(),
             objects: objects.collect(),
-            tags: tagged.map(|it| (it.column.clone(), it.tag.clone())).collect(),
+            unclassified: unclassified.iter().map(|it| it.column.clone()).collect(),
+            tags: tagged.iter().map(|it| (it.column.clone(), it.tag.clone())).collect(),
             samples: BTreeMap::new(),
         }
     }
@@ -449,6 +454,13 @@ impl DatabaseSnapshot {
                 found.copies.insert((column.clone(), tag.clone()));
             }
         }
+        let unclassified = self
+            .unclassified
+            .difference(&before.unclassified)
+            .filter(|it| found.copies.iter().all(|copy| copy.0 != **it));
+        found
+            .classified
+            .extend(unclassified.map(|it| format!("{}: masked until it is classified", shown(it))));
         let mut bounded = DeploymentReport::default();
         bounded.merge(found);
         bounded
