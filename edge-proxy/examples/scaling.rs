@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use writ_edge_core::policy_gate::state::DatabaseState;
+use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_edge_proxy::spool::journal::SpoolJournal;
 use writ_edge_proxy::spool::{Spool, SpoolConfig};
 use writ_edge_proxy::telemetry::metrics::EdgeMetrics;

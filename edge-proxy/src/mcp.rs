@@ -10,17 +10,17 @@ use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use writ_audit::record::ConnectionRefused;
-use writ_edge_core::SessionNames;
-use writ_edge_core::approval_support::ApprovedTemplate;
-use writ_edge_core::auth::scram::ChannelBindingData;
-use writ_edge_core::policy_gate::{PolicyGate, VisibleColumn};
-use writ_edge_core::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
 pub use writ_edge_mcp::ServerSettings;
 use writ_edge_mcp::gateway::{
     Caller, ColumnDescription, Gateway, HeldRequest, RefusedCall, RequestStage, SessionRequest,
     TableDescription, TemplateTool,
 };
 use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
+use writ_edge_postgres::SessionNames;
+use writ_edge_postgres::approval_support::ApprovedTemplate;
+use writ_edge_postgres::auth::scram::ChannelBindingData;
+use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
+use writ_edge_postgres::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
 use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW};
 use writ_model::delegation::DelegationUsage;
 use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
@@ -236,7 +236,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String> {
-        writ_edge_core::approval_support::fill_template(&template.sql, values)
+        writ_edge_postgres::approval_support::fill_template(&template.sql, values)
     }
 
     fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream {

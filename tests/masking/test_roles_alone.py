@@ -25,7 +25,7 @@ def dev(new_dev):
     dev = new_dev()
     build = ["cargo", "build", "--quiet", "--workspace", "--bin", "writ"]
     try:
-        tools.run(*build, "--features", "writ-edge-core/test-pass-through", cwd=ROOT)
+        tools.run(*build, "--features", "writ-edge-postgres/test-pass-through", cwd=ROOT)
         dev.binary = str(shutil.move(DEBUG_BINARY, dev.work / "writ"))
     finally:
         tools.run(*build, cwd=ROOT)

@@ -49,13 +49,13 @@ const LONG_SUITES: [(&str, &str); 8] = [
     (
         "oracle",
         "WRIT_FUZZ_STATEMENTS=100000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
-         tests/unit -E 'binary_id(writ-edge-core::it) & test(oracle::)'",
+         tests/unit -E 'binary_id(writ-edge-postgres::it) & test(oracle::)'",
     ),
     (
         "oracle-18",
         "WRIT_FUZZ_STATEMENTS=100000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
          WRIT_TEST_PG_BIN=$(tests/testkit/postgres-build 18) \
-         tests/unit -E 'binary_id(writ-edge-core::it) & test(oracle::)'",
+         tests/unit -E 'binary_id(writ-edge-postgres::it) & test(oracle::)'",
     ),
     ("long-unit", "NEXTEST_PROFILE=long tests/unit --ignore-default-filter -E 'not default()'"),
     ("long-end-to-end", "tests/run -m long"),

@@ -34,7 +34,7 @@ const DIRECTORY_FILES_MAX: usize = 25;
 /// Types that are already too large: source directory, name, fields and methods. Put new logic in
 /// a type of its own, and lower these numbers when you move logic out.
 const FROZEN_TYPES: &[(&str, &str, usize, usize)] =
-    &[("core/sql/src/", "Analyzer", 48, 295), ("edge-proxy/core/src/", "Session", 15, 298)];
+    &[("core/sql/src/", "Analyzer", 48, 295), ("edge-proxy/postgres/src/", "Session", 15, 298)];
 
 /// The workspace crates that each crate may import, except in tests.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
@@ -49,7 +49,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-proto", &["writ-model"]),
     ("writ-node", &["writ-model", "writ-proto"]),
     ("writ-control-core", &["writ-model", "writ-policy"]),
-    ("writ-edge-core", &["writ-model", "writ-sql", "writ-policy", "writ-decision", "writ-audit"]),
+    (
+        "writ-edge-postgres",
+        &["writ-model", "writ-sql", "writ-policy", "writ-decision", "writ-audit"],
+    ),
     (
         "writ-control-plane",
         &[
@@ -71,7 +74,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-classify",
             "writ-proto",
             "writ-node",
-            "writ-edge-core",
+            "writ-edge-postgres",
             "writ-edge-mcp",
         ],
     ),
@@ -152,7 +155,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-testkit", &["writ-model"]),
     (
         "writ-edge-testkit",
-        &["writ-model", "writ-sql", "writ-policy", "writ-audit", "writ-edge-core"],
+        &["writ-model", "writ-sql", "writ-policy", "writ-audit", "writ-edge-postgres"],
     ),
     ("xtask", &[]),
     ("writ-loadtest", &["writ-model", "writ-proto", "writ-node"]),
@@ -173,7 +176,7 @@ const PURE: &[&str] = &[
     "writ-evidence",
     "writ-classify",
     "writ-control-core",
-    "writ-edge-core",
+    "writ-edge-postgres",
 ];
 const IMPURE: &[&str] =
     &["tokio", "tonic", "hyper", "openraft", "rocksdb", "object_store", "reqwest"];

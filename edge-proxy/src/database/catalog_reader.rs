@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use writ_edge_core::catalog::{
+use writ_edge_postgres::catalog::{
     DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_after,
     parse_definitions,
 };

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use writ_edge_core::policy_gate::hardening::{
+use writ_edge_postgres::policy_gate::hardening::{
     ReadableColumns, RelationRepair, RolePlan, RolePrivileges, privileges_query,
     role_fingerprint_query,
 };
-use writ_edge_core::policy_gate::state::DatabaseState;
+use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_model::config::{Database, LoginKind};
 
 use super::{DatabaseReadError, ask, only_text, open_reader};

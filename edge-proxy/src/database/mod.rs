@@ -110,7 +110,7 @@ enum DatabaseReadError {
     )]
     Silent,
     #[error(transparent)]
-    Catalog(#[from] writ_edge_core::catalog::CatalogError),
+    Catalog(#[from] writ_edge_postgres::catalog::CatalogError),
     #[error("the database returned a result in an unexpected format")]
     Shape,
     #[error("the classifier failed")]

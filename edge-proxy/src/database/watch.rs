@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use writ_classify::follow_keys;
-use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, DefinitionOids};
+use writ_edge_postgres::catalog::{CATALOG_FINGERPRINT_QUERY, DefinitionOids};
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_node::Clock;

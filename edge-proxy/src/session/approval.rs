@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use writ_edge_core::approval_support::DryRunRequest;
-use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext};
+use writ_edge_postgres::approval_support::DryRunRequest;
+use writ_edge_postgres::{
+    ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext,
+};
 use writ_model::approval::impact::{DryRunResult, WriteCause};
 use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch};
 

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use writ_edge_core::Outbox;
+use writ_edge_postgres::Outbox;
 
 use crate::accept::handshake::ClientStream;
 use crate::session::buffer_pool::{SPARE_BYTES, lend, take_back};
@@ -140,9 +140,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
     /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
     /// be inspected whole.
     fn room(&self) -> usize {
-        match writ_edge_core::wire::frame::scan(&self.inbox) {
-            writ_edge_core::wire::frame::FrameScan::Frame(header)
-                if header.total <= writ_edge_core::client_message_bytes_max(header.tag) =>
+        match writ_edge_postgres::wire::frame::scan(&self.inbox) {
+            writ_edge_postgres::wire::frame::FrameScan::Frame(header)
+                if header.total <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
             {
                 header.total.max(BACKLOG_BYTES_MAX)
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_core::{ActivitySnapshot, SessionState};
+use writ_edge_postgres::{ActivitySnapshot, SessionState};
 use writ_model::SessionId;
 use writ_proto::v1;
 

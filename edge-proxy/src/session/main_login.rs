@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use writ_edge_core::{SessionNames, StepContext, login_change};
+use writ_edge_postgres::{SessionNames, StepContext, login_change};
 
 use crate::accept::acceptor::{ClientRefusal, connect};
 use crate::session::buffered_peer::BufferedPeer;

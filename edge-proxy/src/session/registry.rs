@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_audit::SessionProfile;
-use writ_edge_core::policy_gate::OwnSessionPredicate;
-use writ_edge_core::rate_limit::TokenBucket;
-use writ_edge_core::wire::startup::CancelRequest;
-use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, EndReason, FIRST_PROCESS_ID, StopRequest};
+use writ_edge_postgres::policy_gate::OwnSessionPredicate;
+use writ_edge_postgres::rate_limit::TokenBucket;
+use writ_edge_postgres::wire::startup::CancelRequest;
+use writ_edge_postgres::{
+    ActivitySnapshot, ApprovalUpdate, EndReason, FIRST_PROCESS_ID, StopRequest,
+};
 use writ_model::config::EdgeConfig;
 use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use writ_edge_core::wire::startup::CancelRequest;
+use writ_edge_postgres::wire::startup::CancelRequest;
 use writ_model::Secret;
 use writ_node::Clock;
 

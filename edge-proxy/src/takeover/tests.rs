@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::task::JoinHandle;
-use writ_edge_core::wire::startup::CancelRequest;
+use writ_edge_postgres::wire::startup::CancelRequest;
 use writ_model::{Secret, Timestamp};
 
 use super::cancel_router::{CancelRequestOutcome, CancelRouter};

@@ -23,7 +23,7 @@ pub use session::{SessionTrace, SessionWaits};
 pub use settings::{RootSampler, TraceSampler, TracingSettings};
 use spans::FinishedOperation;
 use tokio::sync::mpsc;
-use writ_edge_core::trace_context::TraceContext;
+use writ_edge_postgres::trace_context::TraceContext;
 use writ_model::Timestamp;
 use writ_node::Clock;
 

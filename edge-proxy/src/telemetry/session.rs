@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use writ_audit::{IntentRef, OutcomeRef, ProtocolKind, SessionProfile, StatementEffect};
-use writ_edge_core::trace_context;
+use writ_edge_postgres::trace_context;
 use writ_model::Timestamp;
 use writ_model::server::ServerAddress;
 

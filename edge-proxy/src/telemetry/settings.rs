@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
-use writ_edge_core::trace_context::TraceContext;
+use writ_edge_postgres::trace_context::TraceContext;
 use writ_model::Secret;
 
 /// The default timeout of one export.

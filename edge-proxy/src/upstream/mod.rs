@@ -39,7 +39,7 @@ pub use stream::UpstreamStream;
 pub(crate) use tls::end_point;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub use vault::{VaultClient, VaultConfig};
-use writ_edge_core::wire::startup::CANCEL_KEY_BYTES;
+use writ_edge_postgres::wire::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
 use writ_model::server::{ServerAddress, SessionAttrs};
 

@@ -3,10 +3,10 @@
 pub use std::collections::{BTreeMap, BTreeSet};
 pub use std::sync::Arc;
 
-pub use writ_edge_core::policy_gate::sensitivity::KnownColumns;
-pub use writ_edge_core::policy_gate::state::DatabaseState;
-pub use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
-pub use writ_edge_core::{Gate, SessionNames};
+pub use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
+pub use writ_edge_postgres::policy_gate::state::DatabaseState;
+pub use writ_edge_postgres::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
+pub use writ_edge_postgres::{Gate, SessionNames};
 pub use writ_model::catalog::{Function, Volatility};
 pub use writ_model::config::{
     ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,

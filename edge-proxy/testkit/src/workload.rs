@@ -6,8 +6,8 @@ use writ_audit::{
     IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_intent_apart,
     encode_outcome,
 };
-use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::{
+use writ_edge_postgres::policy_gate::PolicyGate;
+use writ_edge_postgres::{
     BackendStatements, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
     StepContext,
 };

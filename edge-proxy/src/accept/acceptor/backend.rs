@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use writ_edge_core::SessionNames;
-use writ_edge_core::approval_support::ApprovalSupport;
-use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
-use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::policy_gate::hardening::{RoleFault, faults_query};
+use writ_edge_postgres::SessionNames;
+use writ_edge_postgres::approval_support::ApprovalSupport;
+use writ_edge_postgres::catalog::{NAMES_QUERY, parse_names};
+use writ_edge_postgres::policy_gate::PolicyGate;
+use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
 use writ_model::PrincipalId;
 use writ_model::config::{BEHIND_POOLER, LoginKind};
 use writ_model::sqlstate::{self, SqlState};

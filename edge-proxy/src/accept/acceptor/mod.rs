@@ -13,11 +13,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::SessionProfile;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, SessionOpened};
-use writ_edge_core::auth::scram;
-use writ_edge_core::policy_gate::{DatabaseStateSource, PolicyGate};
-use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
-use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{Session, SessionNames};
+use writ_edge_postgres::auth::scram;
+use writ_edge_postgres::policy_gate::{DatabaseStateSource, PolicyGate};
+use writ_edge_postgres::wire::startup::{CancelRequest, StartupMessage};
+use writ_edge_postgres::wire::write::DiagnosticMessage;
+use writ_edge_postgres::{Session, SessionNames};
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DatabaseName, PrincipalId, Secret, SessionChannel, SessionId, Timestamp};
@@ -290,7 +290,7 @@ impl ClientAcceptor {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
         };
-        writ_edge_core::login_change::begin(&mut core, login_kind);
+        writ_edge_postgres::login_change::begin(&mut core, login_kind);
         core.set_rate(seat.rate());
         if let Ok(asked) = ClientParameters::read(&startup) {
             asked.meaningful().for_each(|(name, value)| core.note_begun_otherwise(name, value));

@@ -2,7 +2,7 @@
 //! credential can be revoked at any time (C6).
 
 use rustls::pki_types::CertificateDer;
-use writ_edge_core::auth::login::LoginMethod;
+use writ_edge_postgres::auth::login::LoginMethod;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, AuthenticationFacts, Delegation, PrincipalId, Timestamp};
 use writ_node::token::VerifiedToken;

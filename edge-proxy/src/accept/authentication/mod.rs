@@ -1,4 +1,4 @@
-//! Client authentication. Sends the challenge that `writ_edge_core::auth::login` selects, and verifies
+//! Client authentication. Sends the challenge that `writ_edge_postgres::auth::login` selects, and verifies
 //! the response.
 
 use std::io;
@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_core::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
-use writ_edge_core::auth::login_throttle::{LoginFailureKind, LoginThrottle, LoginVerdict, WAIT};
-use writ_edge_core::auth::scram::{
+use writ_edge_postgres::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
+use writ_edge_postgres::auth::login_throttle::{
+    LoginFailureKind, LoginThrottle, LoginVerdict, WAIT,
+};
+use writ_edge_postgres::auth::scram::{
     ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
 };
-use writ_edge_core::auth::{login, oauthbearer};
-use writ_edge_core::wire::startup::StartupMessage;
-use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_postgres::auth::{login, oauthbearer};
+use writ_edge_postgres::wire::startup::StartupMessage;
+use writ_edge_postgres::wire::write::DiagnosticMessage;
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;

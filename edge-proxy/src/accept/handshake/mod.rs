@@ -1,4 +1,4 @@
-//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_core::wire::startup` makes the
+//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_postgres::wire::startup` makes the
 //! decisions.
 
 use std::io;
@@ -9,11 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use writ_edge_core::wire::startup::{
+use writ_edge_postgres::wire::startup::{
     CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation,
     TLS_ACCEPTED, is_alpn_ours, is_direct_tls,
 };
-use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_postgres::wire::write::DiagnosticMessage;
 
 use crate::stream::MaybeTls;
 

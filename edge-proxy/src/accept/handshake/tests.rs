@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream;
-use writ_edge_core::wire::frame::{body, error_field};
+use writ_edge_postgres::wire::frame::{body, error_field};
 
 use super::*;
 use crate::accept::tls::testing::{SSL_REQUEST, listener, shake_hands};

@@ -1,6 +1,6 @@
 //! Tests of how a real PostgreSQL server logs a labelled connection.
 
-use writ_edge_core::wire::startup::{ProtocolVersion, StartupMessage};
+use writ_edge_postgres::wire::startup::{ProtocolVersion, StartupMessage};
 use writ_model::SessionId;
 use writ_model::label::LabelMode;
 

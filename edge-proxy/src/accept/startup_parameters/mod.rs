@@ -1,8 +1,8 @@
 //! Validates a client's startup parameters, and builds the ones that the edge sends to the
 //! database.
 
-use writ_edge_core::is_meaningful;
-use writ_edge_core::wire::startup::StartupMessage;
+use writ_edge_postgres::is_meaningful;
+use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
 use writ_model::{PrincipalId, SessionId, sqlstate};
 
@@ -184,7 +184,7 @@ mod role_tests;
 
 #[cfg(test)]
 mod tests {
-    use writ_edge_core::wire::startup::ProtocolVersion;
+    use writ_edge_postgres::wire::startup::ProtocolVersion;
     use writ_model::label::LabelMode;
 
     use super::*;

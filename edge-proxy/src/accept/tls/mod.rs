@@ -8,8 +8,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use writ_edge_core::auth::scram::ChannelBindingData;
-use writ_edge_core::wire::startup::ALPN;
+use writ_edge_postgres::auth::scram::ChannelBindingData;
+use writ_edge_postgres::wire::startup::ALPN;
 use writ_node::NodeIdentity;
 
 use crate::accept::client_certificates::DeferredCertVerifier;

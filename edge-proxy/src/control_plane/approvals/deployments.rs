@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Code;
-use writ_edge_core::deployment_report::{
+use writ_edge_postgres::deployment_report::{
     DatabaseSnapshot, OBJECTS_QUERY, UsedColumns, role_problems, sample_query,
 };
-use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::config::PrincipalLookup;
 use writ_model::{Delegation, DelegationId};

@@ -1,7 +1,7 @@
 //! Builds the message that requests an approval.
 
-use writ_edge_core::gate::TouchedColumn;
-use writ_edge_core::{ApprovalPurpose, ApprovalSubmission};
+use writ_edge_postgres::gate::TouchedColumn;
+use writ_edge_postgres::{ApprovalPurpose, ApprovalSubmission};
 use writ_proto::v1;
 
 use super::ApprovalRequester;

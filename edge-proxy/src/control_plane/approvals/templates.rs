@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_core::approval_support::ApprovedTemplate;
-use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_edge_postgres::approval_support::ApprovedTemplate;
+use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_model::{ApprovalId, Catalog, Timestamp};
 use writ_proto::v1;
 

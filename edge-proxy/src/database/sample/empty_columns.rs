@@ -1,7 +1,7 @@
 //! Looks for values in the columns that a table's sample shows as empty. A sample of a few rows misses
 //! a column that is rarely filled, or that is only beginning to be.
 
-use writ_edge_core::policy_gate::sensitivity::can_be_personal;
+use writ_edge_postgres::policy_gate::sensitivity::can_be_personal;
 use writ_model::{Relation, RelationKind};
 
 use super::{SAMPLE_ROWS_MAX, sample_query};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use parking_lot::Mutex;
-use writ_edge_core::policy_gate::sensitivity::{
+use writ_edge_postgres::policy_gate::sensitivity::{
     SURE_PERCENT, UNCLASSIFIED, can_be_personal, is_sure,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};

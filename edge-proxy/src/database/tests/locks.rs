@@ -1,6 +1,6 @@
 //! Tests of reading a database while other sessions hold locks on its objects.
 
-use writ_edge_core::catalog::{DefinitionOids, ParsedCatalog};
+use writ_edge_postgres::catalog::{DefinitionOids, ParsedCatalog};
 
 use super::*;
 use crate::database::catalog_reader::read_catalog;

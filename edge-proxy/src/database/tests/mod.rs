@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
-use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, parse_catalog};
+use writ_edge_postgres::catalog::{CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, parse_catalog};
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 

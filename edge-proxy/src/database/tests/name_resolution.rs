@@ -1,6 +1,6 @@
 //! Tests of the query that resolves names in a client's own session.
 
-use writ_edge_core::catalog::{
+use writ_edge_postgres::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, CATALOG_QUERY, DROP_MARK, NAMES_QUERY, NameResolutionRow,
     OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog,
     parse_catalog_after, parse_names,

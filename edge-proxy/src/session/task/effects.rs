@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{Effect, EndReason, StepContext, closing};
+use writ_edge_postgres::wire::write::DiagnosticMessage;
+use writ_edge_postgres::{Effect, EndReason, StepContext, closing};
 use writ_model::{Timestamp, sqlstate};
 
 use super::time_limits;
@@ -37,7 +37,7 @@ impl SessionTask {
         let now = (self.shared.clock)();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         if self.closing.is_none()
-            && let Some(reason) = writ_edge_core::lost_access(&mut self.session, &mut cx)
+            && let Some(reason) = writ_edge_postgres::lost_access(&mut self.session, &mut cx)
         {
             self.close(shutdown(reason), EndReason::Revoked);
         }
@@ -111,7 +111,7 @@ impl SessionTask {
                 self.killed = Some(killed);
             }
             SessionEvent::Describe(answers) => self.describe(&answers),
-            SessionEvent::Recheck => match writ_edge_core::write_grace(&self.session, now) {
+            SessionEvent::Recheck => match writ_edge_postgres::write_grace(&self.session, now) {
                 Some(grace) => {
                     self.send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded)
                 }

@@ -9,9 +9,9 @@ use bytes::{Buf, BytesMut};
 use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
-use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{EndReason, Outbox, Session, StepContext, closing};
+use writ_edge_postgres::policy_gate::PolicyGate;
+use writ_edge_postgres::wire::write::DiagnosticMessage;
+use writ_edge_postgres::{EndReason, Outbox, Session, StepContext, closing};
 use writ_model::sqlstate;
 use writ_node::Clock;
 
@@ -329,7 +329,10 @@ impl SessionTask {
             if self.main_login.as_ref().is_some_and(|it| it.is_in_use())
                 && self.client.inbox.is_empty()
             {
-                writ_edge_core::login_change::leave_main_login_if_done(&mut self.session, &mut cx);
+                writ_edge_postgres::login_change::leave_main_login_if_done(
+                    &mut self.session,
+                    &mut cx,
+                );
             }
             let effects = std::mem::take(&mut self.outbox.effects);
             let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
-use writ_edge_core::{BackendStatements, SessionNames};
+use writ_edge_postgres::{BackendStatements, SessionNames};
 use writ_model::PrincipalId;
 use writ_model::config::Database;
 

@@ -1,9 +1,9 @@
 //! Fuzzes the frame codec. Parsing must account for every byte, and must not depend on how the
 //! input is split.
 
-use writ_edge_core::client_message_bytes_max;
-use writ_edge_core::wire::frame;
-use writ_edge_core::wire::frame::{FRAME_BYTES_MAX, FrameHeader, FrameScan, HEADER_BYTES};
+use writ_edge_postgres::client_message_bytes_max;
+use writ_edge_postgres::wire::frame;
+use writ_edge_postgres::wire::frame::{FRAME_BYTES_MAX, FrameHeader, FrameScan, HEADER_BYTES};
 
 use super::choices::Choices;
 use crate::rig::{Rig, query};

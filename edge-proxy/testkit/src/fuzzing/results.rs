@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_edge_core::screen::{self, ScreeningPlan, ScreeningRules};
+use writ_edge_postgres::screen::{self, ScreeningPlan, ScreeningRules};
 
 use super::choices::Choices;
 use super::wire;

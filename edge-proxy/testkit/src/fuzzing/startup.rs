@@ -1,9 +1,9 @@
 //! Fuzzes startup packets, split in any way, and SCRAM authentication.
 
-use writ_edge_core::auth::scram::{
+use writ_edge_postgres::auth::scram::{
     ChannelBindingData, ExpectClientFirst, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier,
 };
-use writ_edge_core::wire::startup::{
+use writ_edge_postgres::wire::startup::{
     CANCEL_KEY_BYTES, ProtocolVersion, STARTUP_BYTES_MAX, StartupAction, StartupNegotiation,
 };
 use writ_model::Secret;

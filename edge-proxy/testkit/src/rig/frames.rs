@@ -67,7 +67,7 @@ pub fn field(bytes: &[u8], code: u8) -> Option<String> {
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if tag == b'E' || tag == b'N' {
             let body = &rest[5..=length];
-            return writ_edge_core::wire::frame::error_field(body, code)
+            return writ_edge_postgres::wire::frame::error_field(body, code)
                 .map(|v| String::from_utf8_lossy(v).into_owned());
         }
         rest = &rest[length + 1..];

@@ -10,15 +10,15 @@ use bytes::BytesMut;
 pub use frames::*;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementProfile};
-use writ_edge_core::gate::{
+use writ_edge_postgres::gate::{
     BudgetBalance, CatalogFreshness, CatalogView, DdlWatch, DecisionVersion, LazyAsciiSql,
     LeakBudgetBalance, LocalCatalogResult, RemainingBudgets, SessionNames, StatementDecision,
     TouchedColumn,
 };
-use writ_edge_core::message_redaction::RedactionRules;
-use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
-use writ_edge_core::screen::{ScreeningRules, ValueDetector};
-use writ_edge_core::{
+use writ_edge_postgres::message_redaction::RedactionRules;
+use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_postgres::screen::{ScreeningRules, ValueDetector};
+use writ_edge_postgres::{
     BackendStatements, Effect, Gate, Journal, JournalFull, Outbox, Session, StepContext,
 };
 use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
@@ -280,7 +280,7 @@ impl WordGate {
                 limits: self.limits.clone(),
             }),
             sqlstate: code,
-            masking: writ_edge_core::gate::MaskingEffect::default(),
+            masking: writ_edge_postgres::gate::MaskingEffect::default(),
             rewritten: word
                 .ends_with("mask")
                 .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),
@@ -305,7 +305,7 @@ impl WordGate {
     }
 }
 
-impl writ_edge_core::approval_support::ApprovalSupport for WordGate {}
+impl writ_edge_postgres::approval_support::ApprovalSupport for WordGate {}
 
 impl DdlWatch for WordGate {
     fn definitions(&self, _own: bool) -> CatalogFreshness {

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use writ_edge_core::ApprovalSubmission;
-use writ_edge_core::catalog::{
+use writ_edge_postgres::ApprovalSubmission;
+use writ_edge_postgres::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
     PRINT_PLAINLY, SET_MARK,
 };

@@ -5,12 +5,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
-use writ_edge_core::Gate;
-use writ_edge_core::gate::{
+use writ_edge_postgres::Gate;
+use writ_edge_postgres::gate::{
     DdlWatch, DecisionVersion, LocalCatalogResult, RemainingBudgets, SessionNames,
     StatementDecision,
 };
-use writ_edge_core::screen::ValueDetector;
+use writ_edge_postgres::screen::ValueDetector;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::SqlState;
 use writ_model::{Budget, Timestamp, Verdict};
@@ -138,7 +138,7 @@ impl FuzzGate {
     }
 }
 
-impl writ_edge_core::approval_support::ApprovalSupport for FuzzGate {}
+impl writ_edge_postgres::approval_support::ApprovalSupport for FuzzGate {}
 
 impl DdlWatch for FuzzGate {}
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use writ_edge_core::catalog::{
+use writ_edge_postgres::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
     PRINT_PLAINLY, SET_MARK,
 };

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use writ_edge_core::catalog::NAMES_QUERY;
+use writ_edge_postgres::catalog::NAMES_QUERY;
 use writ_sql::Charset;
 
 use super::programs::{self, Act, Change};

@@ -11,7 +11,7 @@ pub use sharing::{Fault, Shelf};
 use writ_audit::{
     EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementEffect as RecordEffect,
 };
-use writ_edge_core::{
+use writ_edge_postgres::{
     ApprovalSubmission, ApprovalUpdate, Effect, Journal, JournalFull, Outbox, Session, StepContext,
 };
 use writ_model::{DurationMs, Timestamp};

@@ -4,8 +4,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use writ_edge_core::gate::SessionNames;
-use writ_edge_core::{BackendStatements, Session};
+use writ_edge_postgres::gate::SessionNames;
+use writ_edge_postgres::{BackendStatements, Session};
 
 use super::{FuzzGate, Server, World};
 use crate::fuzzing::wire;

@@ -1,0 +1,117 @@
+//! Tests that usage counts against each rule that has a budget, and against every principal in a
+//! delegation chain.
+
+use writ_edge_postgres::gate::BudgetBalance;
+use writ_edge_postgres::usage_ledger::UsageLedger;
+use writ_edge_testkit::gates::*;
+use writ_model::{Budget, BudgetWindow};
+
+const BUDGETS: &str = r#"
+@rows_per_hour("100") permit (principal is User, action == Action::"Read", resource);
+@rows_per_hour("30") permit (principal is Agent, action == Action::"Read", resource);
+@id("site.customers") @rows_per_day("10")
+permit (principal is User, action == Action::"Read", resource == Table::"shop/public/customers");
+@id("site.looked") forbid (principal is User, action == Action::"Write", resource)
+when { context.rows_last_hour >= 50 };
+"#;
+
+const AN_HOUR_LATER: Timestamp = Timestamp(NOW.0 + 3_700 * 1_000_000);
+
+/// A state source with a usage ledger.
+struct Counting(Arc<DatabaseState>, Arc<UsageLedger>);
+
+impl DatabaseStateSource for Counting {
+    fn state(&self) -> Option<Arc<DatabaseState>> {
+        Some(Arc::clone(&self.0))
+    }
+    fn last_heard(&self, _: Timestamp) -> Timestamp {
+        AN_HOUR_LATER
+    }
+    fn ledger(&self) -> Arc<UsageLedger> {
+        Arc::clone(&self.1)
+    }
+}
+
+/// Returns gates for dana and her agent that share one ledger.
+fn sessions() -> (PolicyGate, PolicyGate) {
+    let file = PolicyFile { name: "site.cedar".into(), text: BUDGETS.into() };
+    let current = Arc::new(Counting(state_with(&[file]), Arc::default()));
+    let connect = |who: &str| {
+        let client = ConnectingClient {
+            principal: who.parse().expect("id"),
+            address: None,
+            application_name: String::new(),
+            authentication: None,
+            delegated: None,
+        };
+        let names = SessionNames {
+            search_path: vec!["pg_catalog".into(), "public".into()],
+            standard_conforming_strings: true,
+            ..SessionNames::default()
+        };
+        let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
+        PolicyGate::connect(shared, client, names, NOW).expect("may connect")
+    };
+    (connect("user:dana"), connect("agent:copilot"))
+}
+
+fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
+    let ruling = gate.rule(format!("SELECT * FROM {table}").as_bytes(), NOW);
+    ruling.decision.limits.budgets.clone()
+}
+
+fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
+    let budgets = budgets(gate, table);
+    gate.left(&budgets, NOW)
+        .rows
+        .map(|BudgetBalance { left, position }| (left, budgets[position].span))
+}
+
+fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
+    let budgets = budgets(gate, table);
+    gate.charge(NOW, (rows, 0), &budgets);
+}
+
+fn in_an_hour(left: u64) -> Option<(u64, BudgetWindow)> {
+    Some((left, BudgetWindow::Hour))
+}
+
+#[test]
+fn what_an_agent_takes_is_also_its_persons() {
+    let (mut dana, mut agent) = sessions();
+    assert!(dana.counts_usage());
+    let both = |dana: &mut PolicyGate, agent: &mut PolicyGate| {
+        (left(dana, "orders"), left(agent, "orders"))
+    };
+    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(100), in_an_hour(30)));
+    takes(&mut dana, "orders", 40);
+    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(60), in_an_hour(30)));
+    takes(&mut agent, "orders", 20);
+    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(40), in_an_hour(10)));
+    takes(&mut dana, "orders", 35);
+    assert_eq!(left(&mut agent, "orders"), in_an_hour(5), "what dana has left is all there is");
+}
+
+#[test]
+fn each_rule_counts_what_it_permitted() {
+    let (mut dana, _) = sessions();
+    takes(&mut dana, "orders", 40);
+    let in_a_day = |left| Some((left, BudgetWindow::Day));
+    assert_eq!(left(&mut dana, "customers"), in_a_day(10), "orders do not count");
+    takes(&mut dana, "customers", 7);
+    assert_eq!(left(&mut dana, "customers"), in_a_day(3));
+    assert_eq!(left(&mut dana, "orders"), in_an_hour(53), "customers are of all that she reads");
+}
+
+#[test]
+fn policy_sees_what_was_taken_in_the_last_hour() {
+    let (mut dana, _) = sessions();
+    takes(&mut dana, "orders", 50);
+    let insert = "INSERT INTO orders VALUES (1, 'x')";
+    dana.refresh(Timestamp(NOW.0 + 10_000_000)).expect("still there");
+    let refused = dana.rule(insert.as_bytes(), NOW);
+    assert_eq!((refused.decision.verdict.as_str(), &*refused.rules()), ("deny", "site.looked"));
+    dana.refresh(AN_HOUR_LATER).expect("still there");
+    let ruling = dana.rule(insert.as_bytes(), AN_HOUR_LATER);
+    assert!(matches!(ruling.decision.verdict, Verdict::Allow), "an hour later");
+}

@@ -1,0 +1,179 @@
+//! Tests that a cached decision is reused until something that it depends on changes (E5).
+
+use std::sync::Mutex;
+
+use writ_edge_postgres::StatementDecision;
+use writ_edge_testkit::gates::*;
+
+const TEXT: &[u8] = b"SELECT id, status FROM orders";
+
+/// A state source whose state can be replaced.
+struct Switched(Mutex<Arc<DatabaseState>>);
+
+impl DatabaseStateSource for Switched {
+    fn state(&self) -> Option<Arc<DatabaseState>> {
+        Some(Arc::clone(&self.0.lock().expect("no panic")))
+    }
+
+    fn last_heard(&self, _: Timestamp) -> Timestamp {
+        NOW
+    }
+}
+
+/// The inputs of the next `DatabaseState`.
+struct Next {
+    config: EdgeConfig,
+    policies: Arc<Policies>,
+    database: Database,
+    catalog: Arc<Catalog>,
+    known: KnownColumns,
+}
+
+/// The `shop` database, whose configuration can change while sessions are open.
+struct Shop(Arc<Switched>);
+
+impl Shop {
+    fn new() -> Self {
+        Self(Arc::new(Switched(Mutex::new(state()))))
+    }
+
+    fn connect(&self, who: &str) -> PolicyGate {
+        let client = ConnectingClient {
+            principal: who.parse().expect("id"),
+            address: None,
+            application_name: "".into(),
+            authentication: None,
+            delegated: None,
+        };
+        let names = SessionNames {
+            role: "app".into(),
+            search_path: vec!["pg_catalog".into(), "public".into()],
+            standard_conforming_strings: true,
+            ..SessionNames::default()
+        };
+        PolicyGate::connect(Arc::clone(&self.0) as _, client, names, NOW).expect("may connect")
+    }
+
+    /// Applies `change` and starts a new epoch.
+    fn change(&self, change: impl FnOnce(&mut Next)) {
+        let mut current = self.0.0.lock().expect("no panic");
+        let mut next = Next {
+            config: EdgeConfig::clone(&current.config),
+            policies: Arc::clone(&current.policies),
+            database: current.database.clone(),
+            catalog: Arc::clone(&current.catalog),
+            known: KnownColumns::clone(&current.known),
+        };
+        next.config.epoch = Epoch(next.config.epoch.0 + 1);
+        change(&mut next);
+        let Next { config, policies, database, catalog, known } = next;
+        let state = DatabaseState::new(Arc::new(config), policies, database, catalog, known);
+        *current = Arc::new(state.after(&current, NOW));
+    }
+}
+
+fn ruled(gate: &mut PolicyGate) -> Arc<StatementDecision> {
+    gate.refresh(NOW).expect("still there");
+    // A text is remembered when it comes again.
+    let _seen = gate.rule(TEXT, NOW);
+    gate.rule(TEXT, NOW)
+}
+
+/// Returns true if the cached decision for `who` survives `change`. Asserts that an open session
+/// and a new one agree.
+fn lasts(who: &str, change: impl FnOnce(&mut Next)) -> bool {
+    let shop = Shop::new();
+    let mut open = shop.connect(who);
+    let (before, stamp) = (ruled(&mut open), open.stamp());
+    shop.change(change);
+    let after = ruled(&mut open);
+    let lasts = Arc::ptr_eq(&before, &after);
+    assert_eq!(open.stamp() == stamp, lasts, "the stamp changes only if the cached decision does");
+    assert_eq!(Arc::ptr_eq(&before, &ruled(&mut shop.connect(who))), lasts, "a new session");
+    let epoch = if lasts { 7 } else { 8 };
+    assert_eq!(after.decision.epoch, Epoch(epoch), "it says what it was decided under");
+    lasts
+}
+
+fn regroup(next: &mut Next, who: &str, groups: &[&str]) {
+    let behind = next.config.principals[&who.parse().expect("id")].on_behalf_of.clone();
+    let who = principal(who, groups, behind.as_ref().map(ToString::to_string).as_deref());
+    next.config.principals.insert(who.id.clone(), who);
+}
+
+#[test]
+fn what_others_change_costs_no_decision() {
+    let dana = "user:dana";
+    assert!(lasts(dana, |_| {}), "nothing");
+    assert!(lasts(dana, |next| {
+        let new = principal("user:new", &["developers"], None);
+        next.config.principals.insert(new.id.clone(), new);
+    }));
+    assert!(lasts(dana, |next| regroup(next, "user:ada", &["developers"])), "a colleague's groups");
+    assert!(
+        lasts(dana, |next| {
+            let column = classified("invoices", "iban", Some("pii.iban"));
+            next.config.classifications.insert("books".parse().expect("name"), vec![column]);
+        }),
+        "another database's columns"
+    );
+    assert!(lasts(dana, |next| next.config.revoked_tokens.extend(["t".into()])));
+}
+
+#[test]
+fn what_a_decision_rests_on_has_it_made_anew() {
+    let (dana, agent) = ("user:dana", "agent:copilot");
+    let both = &["developers", "leads"];
+    assert!(!lasts(dana, |next| regroup(next, dana, both)), "its own groups");
+    assert!(!lasts(agent, |next| regroup(next, dana, both)), "those of whom it acts for");
+    assert!(!lasts(agent, |next| regroup(next, agent, &["bots"])));
+    assert!(!lasts(dana, |next| {
+        let file = PolicyFile { name: "site.cedar".into(), text: "// none".into() };
+        next.policies = Arc::clone(&state_with(&[file]).policies);
+    }));
+    assert!(
+        !lasts(dana, |next| {
+            next.known =
+                KnownColumns::new(&[], &[classified("orders", "status", Some("pii.name"))]);
+        }),
+        "what its columns hold"
+    );
+    assert!(!lasts(dana, |next| {
+        let environment = next.config.environment.as_mut().expect("there");
+        environment.staleness_max = DurationMs(1_000);
+    }));
+    assert!(!lasts(dana, |next| next.database.owner = "others".into()));
+    assert!(!lasts(dana, |next| next.catalog = Arc::new(Catalog::clone(&next.catalog))));
+}
+
+#[test]
+fn what_changes_back_is_decided_by_what_holds_now() {
+    let shop = Shop::new();
+    let mut dana = shop.connect("user:dana");
+    let masked = |gate: &mut PolicyGate| {
+        gate.refresh(NOW).expect("still there");
+        gate.rule(b"SELECT ssn FROM customers", NOW).rewritten.is_some()
+    };
+    for _ in 0..3 {
+        assert!(masked(&mut dana));
+    }
+    for (groups, sees) in [("admins", true), ("developers", false), ("admins", true)] {
+        shop.change(|next| regroup(next, "user:dana", &[groups]));
+        for _ in 0..3 {
+            assert_eq!(masked(&mut dana), !sees, "{groups}");
+        }
+    }
+}
+
+#[test]
+fn who_is_disabled_is_refused_whatever_was_decided() {
+    let shop = Shop::new();
+    let (mut dana, mut agent) = (shop.connect("user:dana"), shop.connect("agent:copilot"));
+    ruled(&mut dana);
+    ruled(&mut agent);
+    shop.change(|next| {
+        let dana = next.config.principals.get_mut(&"user:dana".parse().expect("id"));
+        dana.expect("there").disabled = true;
+    });
+    assert!(dana.refresh(NOW).is_err() && agent.refresh(NOW).is_err());
+}

@@ -1,0 +1,188 @@
+//! Tests that a decision can be reproduced from its audit record, the principals of its epoch and
+//! the policies.
+
+use writ_audit::{
+    BindValuesRef, DecisionKind, EncodedSession, Intent, IntentRef, ProtocolKind, Record,
+    RecordBody, RecordHeader, RecordedFacts, SessionProfile, StatementEffect, encode_facts,
+    encode_intent,
+};
+use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
+use writ_edge_postgres::StatementDecision;
+use writ_edge_testkit::gates::*;
+use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
+use writ_policy::{ColumnSensitivity, PolicySubject, RequestContext};
+
+fn session(who: &str) -> SessionProfile {
+    SessionProfile {
+        session: "s-1".parse().expect("id"),
+        principal: who.parse().expect("id"),
+        on_behalf_of: vec![],
+        client_address: "127.0.0.1:40000".into(),
+        application_name: "psql".into(),
+        database: "shop".parse().expect("id"),
+        environment: "prod".parse().expect("id"),
+        database_role: "app".into(),
+        delegation: None,
+    }
+}
+
+/// Returns the audit records of a decision, or `None` if no policy was evaluated.
+fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
+    let inputs = ruling.inputs.as_deref()?;
+    let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
+    let (mut facts, mut intent) = (Vec::new(), Vec::new());
+    encode_facts(header, inputs, &mut facts);
+    let written = IntentRef {
+        statement: "s-1-1",
+        session: &EncodedSession::from(&session(who)),
+        profile: &ruling.profile,
+        protocol: ProtocolKind::Simple,
+        effect: StatementEffect::Withheld,
+        decided: ruling.decided(),
+        epoch: ruling.decision.epoch,
+        text: &ruling.text,
+        approval: None,
+        binds: BindValuesRef::None,
+        inputs: Some(inputs),
+    };
+    encode_intent(header, &written, &mut intent);
+    let read = |bytes: &[u8]| Record::decode(bytes).expect("a record").body;
+    match (read(&intent), read(&facts)) {
+        (RecordBody::Intent(intent), RecordBody::Facts(facts)) => Some((intent, facts)),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Evaluates the policies again from the audit records.
+fn again(
+    state: &DatabaseState,
+    intent: &Intent,
+    facts: &RecordedFacts,
+) -> (DecisionKind, Vec<RuleId>) {
+    let inputs = intent.inputs.as_ref().expect("asked");
+    assert_eq!(inputs.facts, facts.digest());
+    let actor = state.config.actor(&intent.session.principal).expect("known");
+    let subject = PolicySubject {
+        actor: &actor,
+        database: &state.database,
+        is_protected: true,
+        epoch: intent.profile.epoch,
+    };
+    let usage = |count: Option<u64>| count.unwrap_or_default();
+    let context = RequestContext {
+        now: inputs.at.unwrap_or(NOW),
+        client_address: None,
+        application_name: intent.session.application_name.clone(),
+        authentication: None,
+        delegated: None,
+        usage: Usage {
+            rows: usage(inputs.rows_last_hour),
+            bytes: usage(inputs.bytes_last_hour),
+            ..Usage::default()
+        },
+        rows_expected: inputs.rows_expected,
+        rows_undone: inputs.rows_undone,
+    };
+    let limits = connect(&state.policies, &subject, &context).expect("may connect");
+    let role = role_of(&state.database, &actor, None).expect("a role, or none");
+    let session = SessionRules {
+        limits: &limits,
+        read_only: limits.read_only,
+        role: role.as_deref(),
+        label: None,
+    };
+    let used =
+        facts.sensitive().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
+    let (used, found) = (Vec::from_iter(used), facts.found().expect("known"));
+    let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };
+    let decision = asker.decide(&found, &used, &intent.session.database_role);
+    let masks = masks(&state.policies, &subject, &context, &used, &Catalog::default());
+    let is_masked = reads_masked(&found, &masks.expect("masks"));
+    let kind = match decision.verdict {
+        Verdict::Allow if is_masked => DecisionKind::Mask,
+        Verdict::Allow => DecisionKind::Allow,
+        Verdict::Hold(_) => DecisionKind::Hold,
+        Verdict::Deny(_) => DecisionKind::Deny,
+    };
+    (kind, decision.rules)
+}
+
+fn reads_masked(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
+    facts.reads.iter().any(|read| {
+        let masked = masks.relation(&read.schema, &read.name);
+        masked.is_some_and(|masked| read.columns.iter().any(|column| masked.contains_key(column)))
+    })
+}
+
+const TEXTS: &[&str] = &[
+    "SELECT * FROM customers",
+    "SELECT id FROM customers",
+    "SELECT * FROM orders",
+    "COPY orders TO STDOUT",
+    "UPDATE orders SET status = 'x' WHERE id = 1",
+    "UPDATE orders SET status = 'x' WHERE status LIKE 'y%'",
+    "INSERT INTO orders VALUES (1, 'x')",
+    "DELETE FROM orders",
+    "TRUNCATE orders",
+    "DROP TABLE orders",
+    "CREATE TABLE t (id int)",
+    "ALTER TABLE orders ADD x int",
+    "GRANT SELECT ON orders TO public",
+    "COPY orders TO PROGRAM 'cat'",
+    "SELECT my_function()",
+    "SELECT * FROM nowhere",
+    "DO $$ BEGIN END $$",
+    "this is not sql",
+    "BEGIN",
+];
+
+#[test]
+fn a_record_is_enough_to_ask_again() {
+    let mut kinds = BTreeSet::new();
+    for who in ["user:dana", "user:ada", "agent:copilot"] {
+        let state = state();
+        let mut gate = gate_on(Arc::clone(&state), who, NOW).expect("may connect");
+        for text in TEXTS {
+            let ruling = gate.rule(text.as_bytes(), NOW);
+            let (intent, facts) = recorded(who, &ruling).expect("policy was asked");
+            let before = (intent.profile.decision, intent.profile.rules.clone());
+            assert_eq!(again(&state, &intent, &facts), before, "{who}: {text}");
+            kinds.insert(intent.profile.decision);
+        }
+    }
+    assert_eq!(kinds.len(), 4, "control: each decision was among them: {kinds:?}");
+}
+
+#[test]
+fn another_policy_answers_the_same_record_in_another_way() {
+    let who = "user:dana";
+    let ruling = gate(who).rule(b"SELECT * FROM orders", NOW);
+    let (intent, facts) = recorded(who, &ruling).expect("policy was asked");
+    assert_eq!(again(&state(), &intent, &facts).0, DecisionKind::Allow, "control");
+    let text = r#"@id("no.orders") forbid (principal, action == Action::"Read", resource == Table::"shop/public/orders");"#;
+    let file = PolicyFile { name: "site.cedar".into(), text: text.into() };
+    let (kind, rules) = again(&state_with(&[file]), &intent, &facts);
+    assert_eq!((kind, rules), (DecisionKind::Deny, vec!["no.orders".parse().expect("a rule")]));
+}
+
+#[test]
+fn what_rules_look_at_is_in_the_record_and_constants_are_not() {
+    let rule = r#"@id("large") @approvers("admins") forbid (principal, action == Action::"WithoutApproval", resource)
+        when { context has rows_expected && context.rows_expected > 1000 };"#;
+    let mut gate = gate_with("user:dana", rule);
+    let text = b"DELETE FROM orders WHERE status = 'confidential' AND id = 4711";
+    let ruling = gate.rule_expecting(text, Some(5_000), NOW);
+    assert_eq!(ruling.decision.verdict.as_str(), "hold");
+    let (intent, facts) = recorded("user:dana", &ruling).expect("asked");
+    assert_eq!(intent.inputs.expect("asked").rows_expected, Some(5_000));
+    let shown = format!("{facts:?}");
+    assert!(!shown.contains("confidential") && !shown.contains("4711"), "{shown}");
+    assert!(shown.contains("orders"), "control");
+    let same = gate.rule(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
+    let digest = |ruling: &StatementDecision| ruling.inputs.as_ref().map(|inputs| inputs.digest());
+    assert_eq!(digest(&same), digest(&ruling), "the same for all values");
+    // A value in double quotes is a name for SQL, and for nobody else.
+    let quoted = gate.rule(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);
+    let (_, facts) = recorded("user:dana", &quoted).expect("asked");
+    assert!(!format!("{facts:?}").contains("4711"), "{facts:?}");
+}

@@ -1,0 +1,180 @@
+//! Tests that masked columns stay masked when their relation is renamed (E3).
+
+use writ_edge_postgres::policy_gate::sensitivity::{KnownColumns, sensitive_columns};
+use writ_edge_testkit::gates::*;
+use writ_model::{Catalog, Verdict};
+
+fn refusal(gate: &mut PolicyGate, text: &str) -> String {
+    let ruling = gate.rule(text.as_bytes(), NOW);
+    match &ruling.decision.verdict {
+        Verdict::Deny(denial) => denial.reason.clone(),
+        other => other.as_str().to_owned(),
+    }
+}
+
+#[test]
+fn a_table_with_masked_columns_may_be_renamed_and_moved() {
+    let mut dana = gate("user:dana");
+    for text in ["ALTER TABLE customers RENAME TO people", "ALTER TABLE customers SET SCHEMA app"] {
+        assert_eq!(refusal(&mut dana, text), "hold", "as other changes of a table: {text}");
+    }
+    // What comes behind it in one text would find no masks under the new name.
+    let both = "ALTER TABLE customers RENAME TO people; SELECT ssn FROM people";
+    assert!(refusal(&mut dana, both).contains("by itself"));
+    let plain = "ALTER TABLE orders RENAME TO sales; SELECT status FROM sales";
+    assert_eq!(refusal(&mut dana, plain), "hold", "control: nothing is masked in it");
+}
+
+#[test]
+fn no_table_goes_where_policy_would_show_it() {
+    let open = r#"permit (principal, action == Action::"Unmasked", resource in Table::"shop/public/scratch");"#;
+    let mut dana = gate_with("user:dana", open);
+    let to = |name: &str| format!("ALTER TABLE customers RENAME TO {name}");
+    assert!(refusal(&mut dana, &to("scratch")).contains("policy would unmask"));
+    assert_eq!(refusal(&mut dana, &to("people")), "hold", "control");
+}
+
+/// Returns the sensitive columns in schema `public`, as `relation.column`.
+fn tagged(catalog: &Catalog, known: &KnownColumns) -> Vec<String> {
+    let all = sensitive_columns(catalog, known, |_| false);
+    let own = all.iter().filter(|found| found.column.schema == "public");
+    own.map(|found| format!("{}.{}", found.column.relation, found.column.column)).collect()
+}
+
+#[test]
+fn a_renamed_table_is_known_as_it_was_until_it_is_looked_at() {
+    let columns = [("pay", "integer", 'N')];
+    let before = Catalog::new(150_000, vec![table(1, "a", &columns)], vec![]);
+    let now = Catalog::new(150_000, vec![table(1, "b", &columns)], vec![]);
+    let known = KnownColumns::new(&[], &[classified("a", "pay", Some("pii.pay"))]);
+    assert_eq!(tagged(&now, &known), [""; 0], "control: nobody knows of `b`");
+    assert_eq!(tagged(&now, &known.renamed(&before, &now).expect("renamed")), ["b.pay"]);
+    let looked = KnownColumns::new(&[], &[classified("b", "pay", None)]);
+    assert!(looked.renamed(&before, &now).is_none(), "the newer word counts");
+}
+
+#[test]
+fn what_is_known_goes_with_a_column_and_not_with_its_name() {
+    let of = |customers: &str, orders: &str, ssn: &str, note: &str| {
+        let columns = |first: &str, second: &str| {
+            [(first.to_owned(), "text", 'S'), (second.to_owned(), "text", 'S')]
+        };
+        let made = |oid, name: &str, columns: [(String, &str, char); 2]| {
+            let columns =
+                columns.each_ref().map(|(name, sort, letter)| (name.as_str(), *sort, *letter));
+            table(oid, name, &columns)
+        };
+        let relations =
+            vec![made(1, customers, columns(ssn, note)), made(2, orders, columns("ssn", "note"))];
+        Catalog::new(150_000, relations, vec![])
+    };
+    let before = of("customers", "orders", "ssn", "note");
+    let known = KnownColumns::new(
+        &[],
+        &[
+            classified("customers", "ssn", Some("pii.national_id")),
+            classified("customers", "note", None),
+            classified("orders", "ssn", None),
+            classified("orders", "note", None),
+        ],
+    );
+    assert!(known.carried(&before, &before).is_none());
+    for (now, place) in [
+        (of("orders", "customers", "ssn", "note"), "orders.ssn"),
+        (of("customers", "orders", "note", "ssn"), "customers.note"),
+        (of("others", "orders", "ssn", "note"), "others.ssn"),
+    ] {
+        let carried = known.carried(&before, &now).expect("names changed");
+        assert_eq!(tagged(&now, &carried), [place]);
+        assert_ne!(tagged(&now, &known), [place], "control: by names alone");
+    }
+}
+
+#[test]
+fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
+    let mut dana = gate("user:dana");
+    let taken = "recently referred to another object";
+    // `orders` would have to go first, in the same transaction.
+    assert!(refusal(&mut dana, "ALTER TABLE customers RENAME TO orders").contains(taken));
+    assert!(refusal(&mut dana, "ALTER TABLE customers RENAME ssn TO id").contains(taken));
+    assert_eq!(refusal(&mut dana, "ALTER TABLE customers RENAME ssn TO tax_id"), "hold");
+    assert_eq!(refusal(&mut dana, "ALTER TABLE orders RENAME status TO state"), "hold", "control");
+    // Nor once it has gone: other edges may not have heard of that.
+    let before = state();
+    let relations = before.catalog.relations().iter().filter(|r| r.name != "orders");
+    let now = Catalog::new(150_000, relations.cloned().collect(), vec![]);
+    let later = |at: Timestamp| {
+        let known = KnownColumns::clone(&before.known);
+        let now = DatabaseState::new(
+            Arc::clone(&before.config),
+            Arc::clone(&before.policies),
+            before.database.clone(),
+            Arc::new(now.clone()),
+            known,
+        );
+        let state = Arc::new(now.after(&before, at));
+        gate_on(state, "user:dana", NOW).expect("may connect")
+    };
+    let text = "ALTER TABLE customers RENAME TO orders";
+    assert!(refusal(&mut later(Timestamp(NOW.0 - 5_000_000)), text).contains(taken));
+    assert_eq!(refusal(&mut later(Timestamp(NOW.0 - 60_000_000)), text), "hold");
+}
+
+#[test]
+fn all_of_a_schema_moves_with_it() {
+    let open =
+        r#"permit (principal, action == Action::"Unmasked", resource in Schema::"shop/sandbox");"#;
+    let mut dana = gate_with("user:dana", open);
+    let to = |name: &str| format!("ALTER SCHEMA public RENAME TO {name}");
+    assert!(refusal(&mut dana, &to("sandbox")).contains("policy would unmask"));
+    assert_eq!(refusal(&mut dana, &to("other")), "hold", "control");
+}
+
+#[test]
+fn no_name_that_was_called_harmless_opens_a_column() {
+    let before = state();
+    let said = |relation: &str, tag: Option<&str>| ColumnClassification {
+        source: ClassificationSource::Override,
+        ..classified(relation, "ssn", tag)
+    };
+    let to = |said: &[ColumnClassification], name: &str| {
+        let found = [
+            classified("customers", "id", None),
+            classified("customers", "ssn", Some("pii.national_id")),
+        ];
+        let state = DatabaseState::new(
+            Arc::clone(&before.config),
+            Arc::clone(&before.policies),
+            before.database.clone(),
+            Arc::clone(&before.catalog),
+            KnownColumns::new(said, &found),
+        );
+        let mut dana = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
+        refusal(&mut dana, &format!("ALTER TABLE customers RENAME TO {name}"))
+    };
+    assert!(to(&[said("test_numbers", None)], "test_numbers").contains("as harmless"));
+    assert!(to(&[said("customers", Some("pii.tax"))], "people").contains("--ahead"));
+    assert_eq!(to(&[said("test_numbers", None)], "people"), "hold", "control");
+}
+
+#[test]
+fn a_name_that_has_become_free_may_be_taken_by_a_text_that_was_refused_before() {
+    let before = state();
+    let relations = before.catalog.relations().iter().filter(|r| r.name != "orders");
+    let now = Catalog::new(150_000, relations.cloned().collect(), vec![]);
+    let state = DatabaseState::new(
+        Arc::clone(&before.config),
+        Arc::clone(&before.policies),
+        before.database.clone(),
+        Arc::new(now),
+        KnownColumns::clone(&before.known),
+    );
+    let state = Arc::new(state.after(&before, NOW));
+    let mut dana = gate_on(state, "user:dana", NOW).expect("may connect");
+    let text = b"ALTER TABLE customers RENAME TO orders";
+    for _ in 0..3 {
+        assert_eq!(dana.rule(text, NOW).decision.verdict.as_str(), "deny");
+    }
+    let later = Timestamp(NOW.0 + 60_000_000);
+    assert_eq!(dana.rule(text, later).decision.verdict.as_str(), "hold");
+}

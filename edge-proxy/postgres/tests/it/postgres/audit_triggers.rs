@@ -1,0 +1,112 @@
+//! Tests that values which triggers copy to other tables stay as sensitive as their source.
+
+use std::collections::BTreeSet;
+
+use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
+use writ_sql::derived_columns;
+use writ_testkit::PostgresServer;
+
+const LOGS: &str = r#"
+CREATE TABLE people (id int PRIMARY KEY, name text, ssn text);
+CREATE TABLE whole (n serial, alt text); CREATE TABLE parts (id int, was text, at timestamptz); CREATE TABLE last (id int, ssn text);
+CREATE TABLE dynamic (n int, old text); CREATE TABLE rows (op text, r jsonb); CREATE TABLE other (id int, t text);
+CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$
+  DECLARE v jsonb;
+  BEGIN
+    INSERT INTO whole (alt) VALUES (OLD::text);
+    INSERT INTO public.parts VALUES (OLD.id, lower(OLD.ssn), now());
+    UPDATE last SET ssn = NEW.ssn WHERE id = NEW.id;
+    EXECUTE 'INSERT INTO dynamic VALUES (1, $1)' USING OLD.ssn;
+    v := to_jsonb(NEW);
+    INSERT INTO rows (op, r) SELECT TG_OP, v;
+    INSERT INTO other VALUES (NEW.id, 'changed');
+    RETURN NEW;
+  END $$;
+CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep();
+"#;
+
+/// Returns the columns derived from `people.ssn`.
+fn copies(server: &PostgresServer) -> BTreeSet<String> {
+    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let catalog = parse_catalog(out.trim()).expect("a catalog");
+    let name = |at: writ_model::lineage::SourceColumn| {
+        let relation = catalog.relation_by_oid(at.relation).expect("a relation");
+        let column = relation.columns.iter().find(|c| c.number == at.column).expect("a column");
+        format!("{}.{}", relation.name, column.name)
+    };
+    let secret = |pair: &writ_sql::DerivedColumn| name(pair.from) == "people.ssn";
+    derived_columns(&catalog).iter().filter(|p| secret(p)).map(|p| name(p.column)).collect()
+}
+
+#[test]
+fn logs_of_changes_have_the_tags_of_what_was_changed() {
+    let Some(server) = PostgresServer::start() else { return };
+    assert_eq!(server.script(LOGS), "");
+    let found = copies(&server);
+    for column in ["whole.alt", "parts.was", "last.ssn", "dynamic.old", "rows.r"] {
+        assert!(found.contains(column), "{column}: {found:?}");
+    }
+    for column in ["parts.id", "parts.at", "last.id", "other.id", "other.t", "whole.n"] {
+        assert!(!found.contains(column), "{column}: {found:?}");
+    }
+}
+
+const WAYS: &str = r#"
+CREATE TABLE people (id int PRIMARY KEY, name text, ssn text);
+CREATE TABLE helped (id int, v text); CREATE TABLE only_one (id int, v text); CREATE TABLE merged (id int, v text);
+CREATE TABLE again (id int PRIMARY KEY, v text, n int); CREATE TABLE below (id int, v text); CREATE VIEW above AS SELECT id, v FROM below;
+CREATE TABLE given (id int, ssn text, extra text); CREATE TABLE people_log (id int, ssn text); CREATE TABLE idle (id int, v text);
+CREATE FUNCTION remember(i int, v text) RETURNS void LANGUAGE sql AS 'INSERT INTO helped VALUES (i, v)';
+CREATE FUNCTION passes_on(i int, v text) RETURNS void LANGUAGE plpgsql AS 'BEGIN PERFORM remember(i, v); PERFORM passes_on(i, v); END';
+CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$
+  BEGIN
+    PERFORM passes_on(OLD.id, OLD.ssn);
+    UPDATE ONLY only_one SET v = OLD.ssn;
+    MERGE INTO merged m USING (SELECT OLD.id AS id, OLD.ssn AS v) s ON m.id = s.id WHEN NOT MATCHED THEN INSERT VALUES (s.id, s.v);
+    INSERT INTO again VALUES (OLD.id, 'x', 1) ON CONFLICT (id) DO UPDATE SET v = OLD.ssn;
+    INSERT INTO above VALUES (OLD.id, OLD.ssn);
+    EXECUTE format('INSERT INTO %I SELECT ($1).*', TG_ARGV[0]) USING OLD;
+    EXECUTE format('INSERT INTO %I VALUES ($1, $2)', TG_TABLE_NAME || '_log') USING OLD.id, OLD.ssn;
+    RETURN NEW;
+  END $$;
+CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep('given');
+"#;
+
+#[test]
+fn logs_are_found_whatever_fills_them() {
+    let Some(server) = PostgresServer::start() else { return };
+    assert_eq!(server.script(WAYS), "");
+    let found = copies(&server);
+    let filled = [
+        "helped.v",
+        "only_one.v",
+        "merged.v",
+        "again.v",
+        "below.v",
+        "given.ssn",
+        "given.extra",
+        "people_log.ssn",
+    ];
+    for column in filled {
+        assert!(found.contains(column), "{column}: {found:?}");
+    }
+    for column in ["again.id", "again.n", "given.id", "people_log.id", "idle.v", "only_one.id"] {
+        assert!(!found.contains(column), "{column}: {found:?}");
+    }
+}
+
+#[test]
+fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
+    let Some(server) = PostgresServer::start() else { return };
+    let padding = "x ".repeat(40_000);
+    let schema = format!(
+        "CREATE TABLE people (id int, ssn text, bucket int); CREATE TABLE log (id int, v text);
+         CREATE FUNCTION remember(v text) RETURNS void LANGUAGE plpgsql AS $$
+           BEGIN /* {padding} */ INSERT INTO log (v) VALUES (v); END $$;
+         CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS $$
+           BEGIN /* {padding} */ NEW.bucket := right(NEW.ssn, 4)::int; PERFORM remember(NEW.ssn); RETURN NEW; END $$;
+         CREATE TRIGGER fill BEFORE INSERT ON people FOR EACH ROW EXECUTE FUNCTION fill();"
+    );
+    assert_eq!(server.script(&schema), "");
+    assert_eq!(Vec::from_iter(copies(&server)), ["log.v", "people.bucket"]);
+}

@@ -1,0 +1,373 @@
+//! Tests approvals requested in advance: for a whole change, and where holding a statement would
+//! block other sessions (C4).
+
+use std::sync::Arc;
+
+use writ_edge_postgres::pre_approval::{
+    ApprovedChange, DependencyAspect, DependencyDigests, statement,
+};
+use writ_edge_postgres::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, Effect};
+use writ_edge_testkit::rig::*;
+use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
+use writ_model::{DurationMs, Timestamp};
+
+fn asked(rig: &mut Rig) -> ApprovalSubmission {
+    let effects = rig.effects();
+    match effects.into_iter().next_back() {
+        Some(Effect::RequestApproval(ask)) => *ask,
+        other => panic!("nobody is asked: {other:?}"),
+    }
+}
+
+fn is_news(rig: &mut Rig, number: u64, news: ApprovalUpdate) {
+    rig.with(|session, cx| session.on_approval(number, news, cx));
+}
+
+fn pending(rig: &mut Rig, number: u64) {
+    let id = "apr-1".parse().expect("an id");
+    is_news(rig, number, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
+}
+
+fn ahead(ask: &ApprovalSubmission) -> PreApproval {
+    let ApprovalPurpose::Ahead(ahead) = &ask.purpose else { panic!("it waits: {:?}", ask.purpose) };
+    PreApproval::clone(ahead)
+}
+
+/// Returns a session whose open transaction has changed rows.
+fn with_locks() -> Rig {
+    let mut rig = Rig::new();
+    rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
+    rig.client(&query("UPDATE a SET b = 1 WHERE c = 2"));
+    rig.server(&[complete("UPDATE 1"), ready(b'T')].concat());
+    let _ = (rig.to_client(), rig.to_server(), rig.effects());
+    rig
+}
+
+fn approved(ahead: &PreApproval) -> ApprovedChange {
+    ApprovedChange {
+        id: "apr-1".parse().expect("an id"),
+        principal: "user:dana".parse().expect("an id"),
+        database: "shop".parse().expect("a name"),
+        statements: ahead.statements.0.clone(),
+        footing: DependencyDigests::from(&ahead.footing),
+        used: [].into(),
+        usable_until: Timestamp(0).plus(USABLE),
+    }
+}
+
+#[test]
+fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let ask = asked(&mut rig);
+    assert_eq!(ahead(&ask).statements.0.len(), 1);
+    pending(&mut rig, ask.number);
+    assert_eq!(rig.to_server(), b"", "the session waits for an immediate approval");
+    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
+    assert_eq!(rig.to_server(), query("writ_refused"), "the transaction ends");
+    rig.server(&[error("42601"), ready(b'E')].concat());
+    let seen = rig.to_client();
+    assert_eq!(tags(&seen), "EZ");
+    assert_eq!(field(&seen, b'C').as_deref(), Some("42501"));
+    assert!(field(&seen, b'D').is_some_and(|detail| detail.contains("request=apr-1")));
+    assert!(rig.effects().iter().all(|e| !matches!(e, Effect::CancelApproval { .. })));
+    // The request is approved immediately.
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let ask = asked(&mut rig);
+    pending(&mut rig, ask.number);
+    is_news(&mut rig, ask.number, ApprovalUpdate::Granted);
+    assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
+    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
+    is_news(&mut rig, ask.number, ApprovalUpdate::Used);
+    rig.durable();
+    assert_eq!(rig.to_server(), query("DROP TABLE a"));
+    // Control: where nobody would wait for it, it waits itself.
+    let mut rig = Rig::new();
+    rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
+    rig.client(&query("DROP TABLE a"));
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
+}
+
+#[test]
+fn what_was_approved_runs_without_waiting() {
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let change = approved(&ahead(&asked(&mut rig)));
+    let run = |change: ApprovedChange, footing: DependencyDigests, text: &str| {
+        let mut rig = with_locks();
+        rig.with(|session, _| {
+            session.gate_mut().approved = vec![Arc::new(change.clone())];
+            session.gate_mut().footing = footing;
+        });
+        rig.client(&query(text));
+        asked(&mut rig).purpose
+    };
+    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
+    assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP TABLE a"), here);
+    assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
+    // Nothing else does, not twice, and not if a name means something else.
+    let used = ApprovedChange { used: [0].into(), ..change.clone() };
+    let moved =
+        DependencyDigests { things: [([1; 16], [2; 16])].into(), ..DependencyDigests::default() };
+    for purpose in [
+        run(change.clone(), DependencyDigests::default(), "DROP TABLE b"),
+        run(used, DependencyDigests::default(), "DROP TABLE a"),
+        run(change, moved, "DROP TABLE a"),
+    ] {
+        assert!(matches!(purpose, ApprovalPurpose::Ahead(_)), "{purpose:?}");
+    }
+}
+
+#[test]
+fn a_change_runs_in_its_order() {
+    let ask = request("CREATE TABLE b (id int); SELECT 1; DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved(&ahead(&ask)));
+    assert_eq!(change.statements.len(), 2, "what changes nothing may come at any time");
+    let mut rig = Rig::new();
+    rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
+    rig.client(&query("DROP TABLE a"));
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits, "not without what comes before it");
+    let mut rig = Rig::new();
+    rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
+    rig.client(&query("CREATE TABLE b (id int)")).durable();
+    rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
+    rig.client(&query("DROP TABLE a"));
+    assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
+    rig.with(|session, _| session.on_database_fresh());
+    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
+    assert_eq!(asked(&mut rig).purpose, here);
+    // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
+    let heard_late = |usable_until: Timestamp| {
+        let mut rig = Rig::new();
+        rig.client(&query("CREATE TABLE b (id int)")).durable();
+        rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
+        let change = Arc::new(ApprovedChange { usable_until, ..ApprovedChange::clone(&change) });
+        rig.with(|session, _| session.gate_mut().approved = vec![change]);
+        rig.client(&query("DROP TABLE a"));
+        rig.with(|session, _| session.on_database_fresh());
+        asked(&mut rig).purpose
+    };
+    assert_eq!(heard_late(change.usable_until), here);
+    assert_eq!(heard_late(change.usable_until.plus(DurationMs(60_000))), ApprovalPurpose::Waits);
+}
+
+/// A statement that was sent but rolled back does not count as having run.
+#[test]
+fn what_was_undone_is_no_part_of_what_ran() {
+    let ask = request("UPDATE a SET b = 1; DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved(&ahead(&ask)));
+    let after = |steps: &[(&str, Vec<u8>)]| {
+        let mut rig = Rig::new();
+        rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
+        for (text, answer) in steps {
+            rig.client(&query(text)).durable();
+            rig.server(answer);
+        }
+        rig.client(&query("DROP TABLE a"));
+        asked(&mut rig).purpose
+    };
+    let done = |tag: &str, state| [complete(tag), ready(state)].concat();
+    let failed = |state| [error("55P03"), ready(state)].concat();
+    let update = "UPDATE a SET b = 1";
+    let begun = || ("begin", done("BEGIN", b'T'));
+    let updated = || (update, done("UPDATE 1", b'T'));
+    for steps in [
+        vec![(update, failed(b'I'))],
+        vec![begun(), updated(), ("rollback", done("ROLLBACK", b'I'))],
+        vec![begun(), updated(), ("rollback to s", done("ROLLBACK", b'T'))],
+        vec![begun(), updated(), ("read", failed(b'E')), ("commit", done("ROLLBACK", b'I'))],
+    ] {
+        let purpose = after(&steps);
+        assert!(!matches!(purpose, ApprovalPurpose::Approved { .. }), "{steps:?}: {purpose:?}");
+    }
+    for steps in [
+        vec![(update, done("UPDATE 1", b'I'))],
+        vec![begun(), updated()],
+        vec![begun(), updated(), ("commit", done("COMMIT", b'I')), ("read", failed(b'I'))],
+    ] {
+        let purpose = after(&steps);
+        assert!(
+            matches!(purpose, ApprovalPurpose::Approved { place: 1, .. }),
+            "control: {steps:?}"
+        );
+    }
+}
+
+/// Depending on the settings, the same statement may delete no rows or all of them.
+#[test]
+fn approvers_see_the_settings_that_change_what_a_text_does() {
+    let shown = |before: &str| {
+        let mut rig = Rig::new();
+        rig.client(&query(before)).server(&[complete("SET"), ready(b'I')].concat());
+        rig.client(&query("hold"));
+        asked(&mut rig).shown.statement
+    };
+    let seen = shown("SET transform_null_equals = on;");
+    assert!(
+        seen.contains("SET transform_null_equals = on;\n") && seen.ends_with("\n\nhold"),
+        "{seen}"
+    );
+    // One that failed, or was undone, takes no other's place.
+    let mut rig = Rig::new();
+    for value in ["on", "off, off"] {
+        let set = format!("SET transform_null_equals = {value}");
+        rig.client(&query(&set)).server(&[complete("SET"), ready(b'I')].concat());
+    }
+    rig.client(&query("hold"));
+    let seen = asked(&mut rig).shown.statement;
+    assert!(seen.contains("= on;\nSET transform_null_equals = off, off;"), "{seen}");
+    assert_eq!(shown("SET work_mem = '1GB'"), "hold", "control: that changes nothing");
+}
+
+/// For example, a statement affects a few rows when approval is requested, but is held for
+/// affecting thousands when it runs.
+#[test]
+fn a_rule_that_approvers_did_not_see_asks_them() {
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let change = Arc::new(approved(&ahead(&asked(&mut rig))));
+    let held_by = |rule| {
+        let mut rig = with_locks();
+        rig.with(|session, _| {
+            session.gate_mut().approved = vec![Arc::clone(&change)];
+            session.gate_mut().watched.rule = rule;
+        });
+        rig.client(&query("DROP TABLE a"));
+        asked(&mut rig).purpose
+    };
+    assert!(matches!(held_by("many"), ApprovalPurpose::Ahead(_)));
+    assert!(matches!(held_by("word"), ApprovalPurpose::Approved { .. }), "control");
+}
+
+#[test]
+fn what_depends_on_a_session_is_not_approved_for_another_time() {
+    let change = "UPDATE a SET b = current_setting('x'); DROP TABLE a";
+    let (code, text) = request(change).expect_err("refused");
+    assert!(code == "42501" && text.contains("settings of the session"), "{code} {text}");
+}
+
+#[test]
+fn only_what_a_statement_defines_is_taken_for_its_work() {
+    let ask = request("CREATE TABLE b (id int); DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved(&ahead(&ask)));
+    let after = |appeared: &str, replaced: &[&str]| {
+        let mut rig = Rig::new();
+        rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
+        rig.client(&query("CREATE TABLE b (id int)")).durable();
+        rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
+        rig.with(|session, _| {
+            session.gate_mut().footing = DependencyDigests {
+                things: [([1; 16], [2; 16])].into(),
+                sorts: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
+                replaced: replaced.iter().map(ToString::to_string).collect(),
+            };
+        });
+        rig.client(&query("DROP TABLE a"));
+        rig.with(|session, _| session.on_database_fresh());
+        asked(&mut rig).purpose
+    };
+    assert_eq!(after("a", &[]), ApprovalPurpose::Waits, "somebody else's");
+    assert_eq!(after("b", &["b"]), ApprovalPurpose::Waits, "an older table took the name");
+    assert!(
+        matches!(after("b", &[]), ApprovalPurpose::Approved { place: 1, .. }),
+        "control: its own"
+    );
+}
+
+#[test]
+fn what_says_by_a_name_what_it_runs_is_no_part_of_a_change() {
+    let (code, text) = request("execute p; DROP TABLE a").expect_err("refused");
+    assert!(
+        code == "42501" && text.contains("prepared statement or cursor by name"),
+        "{code} {text}"
+    );
+    let ask = request("DROP TABLE a").expect("asked for");
+    let mut change = approved(&ahead(&ask));
+    change.statements = vec![statement("execute\0p\0", b"", b"")];
+    let mut rig = Rig::new();
+    rig.client(&query("prepare p hold")).server(&[complete("PREPARE"), ready(b'I')].concat());
+    rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
+    rig.client(&query("execute p"));
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
+}
+
+#[test]
+fn what_ran_is_in_nobodys_way() {
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let change = approved(&ahead(&asked(&mut rig)));
+    let ran = ApprovedChange { used: [0].into(), ..change.clone() };
+    let again = ApprovedChange { id: "apr-2".parse().expect("an id"), ..change };
+    for approved in [[ran.clone(), again.clone()], [again.clone(), ran]] {
+        let mut rig = Rig::new();
+        rig.with(|session, _| session.gate_mut().approved = approved.map(Arc::new).to_vec());
+        rig.client(&query("DROP TABLE a"));
+        let here =
+            ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
+        assert_eq!(asked(&mut rig).purpose, here);
+    }
+}
+
+#[test]
+fn a_place_that_is_not_to_be_had_is_asked_for_as_always() {
+    let mut rig = with_locks();
+    rig.client(&query("DROP TABLE a"));
+    let change = approved(&ahead(&asked(&mut rig)));
+    let mut rig = Rig::new();
+    rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
+    rig.client(&query("DROP TABLE a"));
+    let ask = asked(&mut rig);
+    assert!(matches!(ask.purpose, ApprovalPurpose::Approved { .. }));
+    is_news(&mut rig, ask.number, ApprovalUpdate::Ended("it has run".into()));
+    let again = asked(&mut rig);
+    assert_eq!(again.purpose, ApprovalPurpose::Waits);
+    assert_ne!(again.number, ask.number);
+    assert!(rig.to_client().is_empty(), "its client sees nothing of that");
+}
+
+/// Requests approval for a change. Returns the submission, or the SQLSTATE and message of the
+/// refusal.
+fn request(change: &str) -> Result<ApprovalSubmission, (String, String)> {
+    let mut rig = Rig::new();
+    let text = format!("{REQUEST_START}{}{REQUEST_END}", change.replace('\'', "''"));
+    rig.client(&query(&text));
+    let effects = rig.effects();
+    if let Some(Effect::RequestApproval(ask)) = effects.into_iter().next_back() {
+        pending(&mut rig, ask.number);
+        rig.server(&[error("42601"), ready(b'I')].concat());
+        let seen = rig.to_client();
+        assert!(field(&seen, b'D').is_some_and(|detail| detail.contains("request=apr-1")));
+        return Ok(*ask);
+    }
+    rig.server(&[error("42601"), ready(b'I')].concat());
+    let seen = rig.to_client();
+    let text = |code| field(&seen, code).unwrap_or_default();
+    Err((text(b'C'), text(b'M')))
+}
+
+#[test]
+fn a_whole_change_is_asked_for() {
+    let change = "UPDATE a SET b = 'x';\nDROP TABLE a;";
+    let ask = request(change).expect("asked for");
+    assert_eq!(ahead(&ask).statements.0.len(), 2);
+    assert_eq!(ask.shown.statement, change, "approvers see all of it");
+    assert_eq!(ask.terms.quorum, 1);
+    let (code, _) = request("UPDATE a SET b = 1").expect_err("nothing to approve");
+    assert_eq!(code, "02000");
+    let (code, text) = request("DROP TABLE a; REVOKE ALL ON a FROM b").expect_err("refused");
+    assert!(code == "42501" && text.contains("statement 2"), "{code} {text}");
+    let (code, _) = request("\\i other.sql").expect_err("no SQL");
+    assert_eq!(code, "42601");
+}
+
+#[test]
+fn nobody_is_asked_about_what_the_server_refuses() {
+    let mut rig = Rig::new();
+    rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'E')].concat());
+    let _ = rig.to_client();
+    rig.client(&query("DROP TABLE a"));
+    assert!(rig.effects().iter().all(|e| !matches!(e, Effect::RequestApproval(_))));
+    rig.server(&[error("25P02"), ready(b'E')].concat());
+    assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("25P02"));
+}
