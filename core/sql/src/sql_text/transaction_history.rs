@@ -62,8 +62,14 @@ pub fn uncommitted<'r>(
             let Some(own) = open.get_mut(query.session) else { continue };
             match words[..] {
                 ["savepoint", name] => own.savepoints.push((name.to_owned(), own.queries.len())),
+                ["release", .., name] if query.sqlstate.is_empty() => {
+                    let found = own.savepoints.iter().rposition(|it| it.0 == name);
+                    own.savepoints.truncate(found.unwrap_or(usize::MAX));
+                }
                 ["rollback", .., "to" | "savepoint", name] => {
-                    let kept = own.savepoints.iter().rfind(|it| it.0 == name).map_or(0, |it| it.1);
+                    let found = own.savepoints.iter().rposition(|it| it.0 == name);
+                    own.savepoints.truncate(found.map_or(usize::MAX, |it| it + 1));
+                    let kept = found.and(own.savepoints.last()).map_or(0, |it| it.1);
                     undone.extend(own.queries.drain(kept.min(own.queries.len())..));
                 }
                 [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
@@ -86,6 +92,26 @@ pub fn uncommitted<'r>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rollback_skips_savepoints_that_no_longer_exist() {
+        for removal in ["RELEASE s", "ROLLBACK TO t"] {
+            let texts = [
+                "BEGIN; SAVEPOINT s",
+                "TRUNCATE a",
+                "SAVEPOINT t; SAVEPOINT s",
+                removal,
+                "ROLLBACK TO s; COMMIT",
+            ];
+            let queries = texts.map(|text| RecordedQuery {
+                session: "a",
+                text,
+                command_tag: "",
+                sqlstate: "",
+            });
+            assert_eq!(uncommitted(queries.into_iter()), [(1, "rolled back")].into(), "{removal}");
+        }
+    }
 
     #[test]
     fn an_error_after_a_commit_does_not_undo_it() {
