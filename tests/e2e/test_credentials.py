@@ -42,6 +42,10 @@ def test_no_process_list_shows_a_token(dev):
     # What `writ connect` has is for the control plane; it gets what the edge takes by itself.
     connected = dev.writ("connect", "shop", "--", "-X", "-A", "-t", "-c", "SELECT count(*) > 0 FROM products", token="DEVELOPER")
     assert connected.stdout.strip() == "t", connected
+    # psql's shell is its child. Every token starts with these characters.
+    psql_file = lambda name: dev.writ("connect", "shop", "--", "-X", "-c", rf"\! cat /proc/$PPID/{name}", token="DEVELOPER").stdout
+    arguments = psql_file("cmdline")
+    assert "-X" in arguments and "eyJ" not in arguments and "eyJ" in psql_file("environ")
     refused = dev.writ("connect", "nowhere", "--", "-X", token="DEVELOPER", check=False)
     assert refused.returncode == 1 and "writ databases list" in refused.stderr, refused
 

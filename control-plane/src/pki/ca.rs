@@ -360,7 +360,14 @@ mod tests {
         let (mine, theirs) = (key(own.der()), key(other.der()));
         let place = at(&forged, &mine).expect("its key");
         forged[place..place + theirs.len()].copy_from_slice(&theirs);
-        assert!(CertificateSigningRequestParams::from_der(&forged.into()).is_err());
+        let read = |der: &[u8]| {
+            let body = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, der);
+            SigningRequest::read(&format!(
+                "-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n"
+            ))
+        };
+        assert!(read(&forged).is_err());
+        assert!(read(own.der()).is_ok(), "control");
     }
 
     #[test]
