@@ -1,44 +1,17 @@
 //! Decides the statements of a deployment. Its approval replaces policy, and a guard holds what was not approved.
 
 use writ_model::approval::deployment::DeploymentTerms;
-use writ_model::{
-    Decision, DurationMs, Epoch, HoldTerms, Limits, OpaqueReason, StatementFacts, Verdict,
+use writ_model::{Decision, DurationMs, HoldTerms, StatementFacts, Verdict};
+use writ_policy::session::deployment::{
+    DROP_RULE, GRANT_RULE, UNBOUNDED_RULE, deployment_decision,
 };
 
 use crate::request::DecisionRequest;
-
-/// The rule in the record of a statement that the deployment's approval covers.
-pub const APPROVED_RULE: &str = "deployment.approved";
-/// The rule that holds a statement only because it may destroy data.
-pub const DROP_RULE: &str = "deployment.hold-drop";
-const GRANT_RULE: &str = "deployment.hold-grant";
-const UNBOUNDED_RULE: &str = "deployment.hold-unbounded";
 
 /// The time for which a guarded statement waits.
 const EXPIRES: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The most tables and columns that a reason names.
 const NAMED_MAX: usize = 5;
-
-/// Returns true for the decision on a deployment's statement.
-#[must_use]
-pub fn made(decision: &Decision) -> bool {
-    decision
-        .rules
-        .iter()
-        .any(|it| [APPROVED_RULE, DROP_RULE, GRANT_RULE, UNBOUNDED_RULE].contains(&it.as_str()))
-}
-
-/// Returns the decision before the guard, or `None` for a syntax error, which policy reports.
-pub(crate) fn allowed(facts: &StatementFacts, epoch: Epoch) -> Option<Decision> {
-    let is_parsed = !facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Syntax(_)));
-    is_parsed.then(|| Decision {
-        verdict: Verdict::Allow,
-        rules: APPROVED_RULE.parse().into_iter().collect(),
-        epoch,
-        strict: facts.is_strict(),
-        limits: Limits::default(),
-    })
-}
 
 /// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
 pub(crate) fn guarded(
@@ -47,8 +20,8 @@ pub(crate) fn guarded(
     (text, facts): (&str, &StatementFacts),
     answer: Decision,
 ) -> Decision {
-    let Some(allowed) =
-        allowed(facts, answer.epoch).filter(|_| !matches!(answer.verdict, Verdict::Deny(_)))
+    let Some(allowed) = deployment_decision(facts, answer.epoch)
+        .filter(|_| !matches!(answer.verdict, Verdict::Deny(_)))
     else {
         return answer;
     };

@@ -6,11 +6,9 @@
 //! audit record are available.
 
 mod classified_catalog;
-mod delegation;
-pub mod deployment;
+mod deployment;
 pub mod hardening;
 mod labels;
-mod limit_checks;
 mod mask_computations;
 pub mod observe;
 pub mod override_bindings;
@@ -18,7 +16,6 @@ mod recent_renames;
 mod renames;
 pub mod replay;
 mod request;
-mod roles;
 pub mod sensitivity;
 pub mod simulation;
 mod undefined_objects;
@@ -28,8 +25,6 @@ mod unverified_calls;
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
 pub use labels::is_label_only;
 pub use recent_renames::{REMEMBERED, RecentRenames};
-pub use request::{
-    DecisionOutcome, DecisionRequest, MaskingEffect, PolicyContext, refusal, unknown,
-};
-pub use roles::{SessionRules, connect, role_of};
+pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, unknown};
 pub use untrusted::tags_read;
+pub use writ_policy::session::{PolicyContext, SessionRules, connect, refusal, role_of};

@@ -3,11 +3,12 @@
 
 use writ_model::facts::RenamedRelation;
 use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
+use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
 use crate::classified_catalog::masks;
 use crate::recent_renames::REMEMBERED;
-use crate::request::{DecisionRequest, PolicyContext};
+use crate::request::DecisionRequest;
 
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.

@@ -13,13 +13,11 @@ use writ_model::{
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
     Verdict,
 };
+use writ_policy::session::EXHAUSTED_RULE;
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_near};
 
 use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
-
-/// The rule that the record of a statement names if policy allowed it, and a budget was used up.
-pub const EXHAUSTED_RULE: &str = "budget.exhausted";
 
 /// The prefix of the rule that the record of a template's run names.
 const TEMPLATE_RULE: &str = "template.";

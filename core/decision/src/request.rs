@@ -4,32 +4,14 @@ use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    Catalog, ColumnMasks, ColumnRef, Decision, Denial, Epoch, Limits, OpaqueReason, RuleId,
-    StatementFacts, StatementKind, Verdict,
+    Catalog, ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind,
+    Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+use writ_policy::session::{PolicyContext, refusal};
 use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_strings};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
-use crate::roles::{self, SessionRules};
-use crate::{
-    delegation, deployment, labels, limit_checks, mask_computations, observe, undefined_objects,
-    unverified_calls,
-};
-
-/// The inputs of a decision other than the SQL and the database: the principal, the policies and
-/// the request context.
-#[derive(Debug, Clone, Copy)]
-pub struct PolicyContext<'a> {
-    /// The policy set in force.
-    pub policies: &'a Policies,
-    /// The principal and the target database.
-    pub subject: PolicySubject<'a>,
-    /// The time, the client's origin, and what is known about the statement before it runs.
-    pub context: &'a RequestContext,
-    /// The rules that apply to every statement of the session.
-    pub session: SessionRules<'a>,
-}
+use crate::{deployment, labels, mask_computations, observe, undefined_objects, unverified_calls};
 
 /// All inputs of a decision except the SQL (E5).
 #[derive(Debug, Clone, Copy)]
@@ -88,18 +70,6 @@ pub struct MaskingEffect {
     pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
 
-/// Returns a denial by one of Writ's built-in rules, without evaluating policy.
-#[must_use]
-pub fn refusal(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
-    Decision {
-        verdict: Verdict::Deny(denial),
-        rules: rule.parse::<RuleId>().into_iter().collect(),
-        epoch,
-        strict: true,
-        limits: Limits::default(),
-    }
-}
-
 /// Returns the facts of a statement that cannot be analyzed.
 #[must_use]
 pub fn unknown(reason: OpaqueReason) -> StatementFacts {
@@ -128,7 +98,7 @@ impl DecisionRequest<'_> {
     /// Evaluates policy on a statement's facts.
     #[must_use]
     pub fn ask(&self, facts: &StatementFacts) -> Decision {
-        self.asker.ask(facts, &self.sensitive.used(facts))
+        self.asker.evaluate(facts, &self.sensitive.used(facts))
     }
 
     /// Applies the session's rules to a policy decision. Returns the result and the SQLSTATE to
@@ -137,9 +107,11 @@ impl DecisionRequest<'_> {
     pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
         let mut decision = match self.asker.context.deployment() {
             Some(_) => decision,
-            None => {
-                self.asker.bound(observe::relax(self, facts, decision), facts, &self.names.role)
-            }
+            None => self.asker.apply_session_rules(
+                observe::relax(self, facts, decision),
+                facts,
+                &self.names.role,
+            ),
         };
         let sqlstate = undefined_objects::refusal_code(facts, self.catalog, &mut decision);
         unverified_calls::explain(self, facts, &mut decision);
@@ -236,49 +208,6 @@ impl DecisionRequest<'_> {
             qualified: qualified.flatten(),
             written_back,
         }
-    }
-}
-
-impl PolicyContext<'_> {
-    /// Decides a statement from its facts alone, such as those in a past audit record. `used` lists
-    /// the sensitive columns among them. `role` is the session's role as reported by the database.
-    #[must_use]
-    pub fn decide(
-        &self,
-        facts: &StatementFacts,
-        used: &[ColumnSensitivity],
-        role: &str,
-    ) -> Decision {
-        self.bound(self.ask(facts, used), facts, role)
-    }
-
-    fn ask(&self, facts: &StatementFacts, used: &[ColumnSensitivity]) -> Decision {
-        let approved =
-            self.context.deployment().and_then(|_| deployment::allowed(facts, self.subject.epoch));
-        approved.unwrap_or_else(|| self.policies.decide(&self.subject, self.context, facts, used))
-    }
-
-    /// Adds the session's limits, and denies a statement for which they could not be enforced.
-    fn bound(&self, mut decision: Decision, facts: &StatementFacts, role: &str) -> Decision {
-        decision.limits.tighten(self.session.limits);
-        let delegated = self.context.delegated.as_deref();
-        if let Some(delegated) = delegated {
-            delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
-        }
-        let channel = delegated.map(|it| it.channel).unwrap_or_default();
-        let of_session = || {
-            roles::refusal(self.session.role, role, facts)
-                .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only))
-        };
-        let is_denied = matches!(decision.verdict, Verdict::Deny(_));
-        let refusal = delegation::tool_refusal(channel, facts)
-            .or_else(|| if is_denied { None } else { of_session() });
-        if let Some((rule, denial)) = refusal {
-            decision.rules = rule.parse::<RuleId>().into_iter().collect();
-            decision.verdict = Verdict::Deny(denial);
-        }
-        delegation::refuse_held_query(channel, &mut decision);
-        decision
     }
 }
 

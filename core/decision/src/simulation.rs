@@ -180,7 +180,7 @@ impl<'a> SimulatedSession<'a> {
         };
         let limits = crate::connect(policies, &subject, context).map_err(refused)?;
         let role = crate::role_of(database, actor, context.delegated.as_deref())
-            .map_err(|it| crate::refusal(crate::roles::ROLE_RULE, it, subject.epoch))?;
+            .map_err(|it| crate::refusal(writ_policy::session::ROLE_RULE, it, subject.epoch))?;
         Ok(Self { policies, subject, context, limits, role })
     }
 

@@ -19,6 +19,7 @@ mod holds;
 mod limits;
 mod masks;
 mod references;
+pub mod session;
 mod session_terms;
 mod tokens;
 

@@ -58,7 +58,7 @@ impl ApprovalSupport for PolicyGate {
         let allowance = &self.deployment()?.deployment.as_ref()?.allowance;
         let text = std::str::from_utf8(&ruling.text)
             .ok()
-            .filter(|_| ruling.rules() == writ_decision::deployment::DROP_RULE)?;
+            .filter(|_| ruling.rules() == writ_policy::session::deployment::DROP_RULE)?;
         let effects =
             writ_sql::guarded_effects(text, self.catalog(), &self.sql_names, allowance).ok()?;
         Some(effects.destroyed).filter(|it| !it.0.is_empty())

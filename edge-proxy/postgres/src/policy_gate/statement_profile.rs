@@ -84,7 +84,7 @@ pub(super) fn ruling(
 /// Returns true if a deployment may send sensitive values that it has read to a column that has no tag yet.
 fn moves_real_values(decision: &Decision, facts: &StatementFacts) -> bool {
     use StatementKind as K;
-    writ_decision::deployment::made(decision)
+    writ_policy::session::deployment::is_deployment_decision(decision)
         && facts
             .kinds
             .iter()

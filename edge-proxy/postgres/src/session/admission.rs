@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect as RecordEffect};
-use writ_decision::replay::EXHAUSTED_RULE;
 use writ_model::approval::BASIS_CHANGED;
 use writ_model::facts::SessionEffect;
 use writ_model::{ApprovalId, Denial, Verdict, sqlstate};
+use writ_policy::session::EXHAUSTED_RULE;
 
 use super::approval::approval_recheck::RecheckState;
 use super::approval::hold::{CHANGED, HeldStatement, HoldKind, HoldStage, approval_ended};

@@ -1,7 +1,7 @@
 //! Lets a deployment drop tables and columns that hold no data. The check runs in the session's own transaction.
 
-use writ_decision::deployment::APPROVED_RULE;
 use writ_model::{DurationMs, Verdict};
+use writ_policy::session::deployment::APPROVED_RULE;
 
 use crate::gate::{Gate, StatementDecision};
 use crate::session::freshness::probe;
@@ -65,5 +65,5 @@ pub(super) fn suggestion(ruling: &StatementDecision) -> &'static str {
 /// Returns the hint for a statement that a deployment's guard held in vain.
 pub(in crate::session) fn next_step(ruling: &StatementDecision) -> Option<String> {
     let Verdict::Hold(terms) = &ruling.decision.verdict else { return None };
-    writ_decision::deployment::made(&ruling.decision).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
+    writ_policy::session::deployment::is_deployment_decision(&ruling.decision).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
 }

@@ -6,10 +6,11 @@ use writ_model::role::{RoleAssignment, acts_as};
 use writ_model::{
     Actor, DelegatedContext, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict,
 };
-use writ_policy::{Policies, PolicySubject, RequestContext};
+
+use crate::{Policies, PolicySubject, RequestContext};
 
 /// The rule ID reported when a statement could change the session's role.
-pub(crate) const ROLE_RULE: &str = "mapped-role";
+pub const ROLE_RULE: &str = "mapped-role";
 
 /// The rules that apply to every statement of a session, in addition to policy.
 #[derive(Debug, Clone, Copy)]

@@ -1,0 +1,91 @@
+//! The rules of a session that apply in addition to policy, whatever the database engine.
+
+mod delegation;
+pub mod deployment;
+mod limit_checks;
+mod roles;
+
+pub use roles::{ROLE_RULE, SessionRules, connect, role_of};
+use writ_model::{Decision, Denial, Epoch, Limits, RuleId, StatementFacts, Verdict};
+
+use crate::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+
+/// The inputs of a decision other than the SQL and the database: the principal, the policies and
+/// the request context.
+#[derive(Debug, Clone, Copy)]
+pub struct PolicyContext<'a> {
+    /// The policy set in force.
+    pub policies: &'a Policies,
+    /// The principal and the target database.
+    pub subject: PolicySubject<'a>,
+    /// The time, the client's origin, and what is known about the statement before it runs.
+    pub context: &'a RequestContext,
+    /// The rules that apply to every statement of the session.
+    pub session: SessionRules<'a>,
+}
+
+impl PolicyContext<'_> {
+    /// Decides a statement from its facts alone, such as those in a past audit record. `used` lists
+    /// the sensitive columns among them. `role` is the session's role as reported by the database.
+    #[must_use]
+    pub fn decide(
+        &self,
+        facts: &StatementFacts,
+        used: &[ColumnSensitivity],
+        role: &str,
+    ) -> Decision {
+        self.apply_session_rules(self.evaluate(facts, used), facts, role)
+    }
+
+    /// Evaluates policy, without the rules of the session.
+    pub fn evaluate(&self, facts: &StatementFacts, used: &[ColumnSensitivity]) -> Decision {
+        let approved = self
+            .context
+            .deployment()
+            .and_then(|_| deployment::deployment_decision(facts, self.subject.epoch));
+        approved.unwrap_or_else(|| self.policies.decide(&self.subject, self.context, facts, used))
+    }
+
+    /// Adds the session's limits, and denies a statement for which they could not be enforced.
+    pub fn apply_session_rules(
+        &self,
+        mut decision: Decision,
+        facts: &StatementFacts,
+        role: &str,
+    ) -> Decision {
+        decision.limits.tighten(self.session.limits);
+        let delegated = self.context.delegated.as_deref();
+        if let Some(delegated) = delegated {
+            delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
+        }
+        let channel = delegated.map(|it| it.channel).unwrap_or_default();
+        let of_session = || {
+            roles::refusal(self.session.role, role, facts)
+                .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only))
+        };
+        let is_denied = matches!(decision.verdict, Verdict::Deny(_));
+        let refusal = delegation::tool_refusal(channel, facts)
+            .or_else(|| if is_denied { None } else { of_session() });
+        if let Some((rule, denial)) = refusal {
+            decision.rules = rule.parse::<RuleId>().into_iter().collect();
+            decision.verdict = Verdict::Deny(denial);
+        }
+        delegation::refuse_held_query(channel, &mut decision);
+        decision
+    }
+}
+
+/// Returns a denial by one of Writ's built-in rules, without evaluating policy.
+#[must_use]
+pub fn refusal(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
+    Decision {
+        verdict: Verdict::Deny(denial),
+        rules: rule.parse::<RuleId>().into_iter().collect(),
+        epoch,
+        strict: true,
+        limits: Limits::default(),
+    }
+}
+
+/// The rule that the record of a statement names if policy allowed it, and a budget was used up.
+pub const EXHAUSTED_RULE: &str = "budget.exhausted";
