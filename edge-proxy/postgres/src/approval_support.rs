@@ -109,17 +109,17 @@ pub trait ApprovalSupport {
     }
 
     /// Returns the tables and columns to check, if a deployment's statement is held only because they may hold data.
-    fn destroyed_data(&self, _ruling: &StatementDecision) -> Option<writ_sql::DestroyedData> {
+    fn destroyed_data(&self, _decision: &StatementDecision) -> Option<writ_sql::DestroyedData> {
         None
     }
 
     /// Returns the impact of these statements, without a dry run.
-    fn impact(&self, _rulings: &[&StatementDecision]) -> Option<Impact> {
+    fn impact(&self, _decisions: &[&StatementDecision]) -> Option<Impact> {
         None
     }
 
     /// Returns [`DryRunRequest::obstacles`], or the reason why the statement must have no dry run.
-    fn check_dry_run(&self, _ruling: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
+    fn check_dry_run(&self, _decision: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
         Err("this edge cannot measure statements".to_owned())
     }
 
@@ -129,18 +129,18 @@ pub trait ApprovalSupport {
     }
 
     /// Returns the template that covers a held statement of this session, if there is one.
-    fn matching_template(&self, _ruling: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
+    fn matching_template(&self, _decision: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
         None
     }
 
     /// Returns true if the time zone or the date style could change the statement's meaning.
-    fn may_use_time(&self, _ruling: &StatementDecision) -> bool {
+    fn may_use_time(&self, _decision: &StatementDecision) -> bool {
         true
     }
 
     /// Returns false if the only user-defined functions that a statement runs are those of triggers.
-    fn calls_user_functions(&self, ruling: &StatementDecision) -> bool {
-        ruling.facts.runs_users_code()
+    fn calls_user_functions(&self, decision: &StatementDecision) -> bool {
+        decision.facts.runs_users_code()
     }
 
     /// Binds a proposed template to the session's search path, and to the definitions that `sql` uses.

@@ -51,8 +51,8 @@ pub struct StatementDecision {
     pub text: Box<[u8]>,
     /// The statement facts from SQL analysis.
     pub facts: Arc<StatementFacts>,
-    /// The decision.
-    pub decision: Arc<Decision>,
+    /// Policy's verdict, rules and limits.
+    pub policy: Arc<Decision>,
     /// The SQLSTATE of a refusal.
     pub sqlstate: SqlState,
     /// The SQL to send instead, rewritten to apply masks. `None` if nothing is masked.
@@ -107,7 +107,7 @@ impl StatementDecision {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     #[must_use]
     pub fn decided(&self) -> &'static str {
-        match self.decision.verdict.as_str() {
+        match self.policy.verdict.as_str() {
             "allow" if self.screen.is_some() => "mask",
             "allow" if self.reads_masks() => "mask",
             other => other,
@@ -134,7 +134,7 @@ impl StatementDecision {
         self.for_other_literals(text, sent)
     }
 
-    /// Returns this ruling for a statement that differs only in literals, and that is forwarded as `sent`. The caller
+    /// Returns this decision for a statement that differs only in literals, and that is forwarded as `sent`. The caller
     /// has checked that nothing else depends on those literals.
     #[inline]
     pub(crate) fn for_other_literals(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
@@ -146,11 +146,11 @@ impl StatementDecision {
 
     /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.
     pub(crate) fn overridden(&self, rule: RuleId, verdict: Verdict) -> Option<Self> {
-        let mut decision = Decision { verdict, ..Decision::clone(&self.decision) };
+        let mut decision = Decision { verdict, ..Decision::clone(&self.policy) };
         decision.rules.push(rule);
         let profile = self.profile.changed(|profile| describe(&decision, profile))?;
         Some(Self {
-            decision: Arc::new(decision),
+            policy: Arc::new(decision),
             ..self.copy(&self.text, self.changed_sql().map(Box::from), profile)
         })
     }
@@ -170,7 +170,7 @@ impl StatementDecision {
         Self {
             text: text.into(),
             facts: Arc::clone(&self.facts),
-            decision: Arc::clone(&self.decision),
+            policy: Arc::clone(&self.policy),
             sqlstate: self.sqlstate,
             rewritten,
             masking: self.masking.clone(),
@@ -240,7 +240,7 @@ impl StatementDecision {
     /// The ids of the determining rules, comma-separated.
     #[must_use]
     pub fn rules(&self) -> String {
-        self.decision.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
+        self.policy.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -428,9 +428,9 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     ///
     /// The decision stays valid while the basis is unchanged (E5). The default implementation uses
     /// the epoch.
-    fn basis(&self, ruling: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
+    fn basis(&self, decision: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
         let mut digest = [0; 32];
-        let epoch = ruling.decision.epoch.0.to_be_bytes();
+        let epoch = decision.policy.epoch.0.to_be_bytes();
         digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
         BasisDigest(digest)
     }
@@ -439,7 +439,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
         Vec::new()
     }
     /// Returns digests of the definitions that these statements depend on.
-    fn footing(&self, _rulings: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
+    fn footing(&self, _decisions: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
         DependencyDigests::default()
     }
     /// Returns true if a statement with these facts reads columns that are masked for this
@@ -451,19 +451,19 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// statements. It is recorded as held, not as denied.
     fn asking(
         &mut self,
-        ruling: &Arc<StatementDecision>,
-        _decision: Decision,
+        decision: &Arc<StatementDecision>,
+        _policy: Decision,
     ) -> Arc<StatementDecision> {
-        Arc::clone(ruling)
+        Arc::clone(decision)
     }
     /// Returns the decision that a refused statement would get if its unresolved names existed.
-    fn once_defined(&self, ruling: &StatementDecision) -> Decision {
-        Decision::clone(&ruling.decision)
+    fn once_defined(&self, decision: &StatementDecision) -> Decision {
+        Decision::clone(&decision.policy)
     }
     /// Returns statements that, when prepared, make the server lock the objects that an approved
     /// statement references. They execute nothing. Returns `None` if the statement references
     /// nothing that could change.
-    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
+    fn locks(&self, _decision: &StatementDecision) -> Option<Vec<String>> {
         None
     }
     /// Returns SQL that is equivalent to a FunctionCall of `oid` with this many arguments, or
@@ -517,7 +517,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     }
     /// Charges a statement to the session's delegation, and remembers the tags that it reads. Called
     /// before the statement is forwarded, so that no value reaches the agent earlier.
-    fn note_forwarded(&mut self, _ruling: &StatementDecision, _now: Timestamp) {}
+    fn note_forwarded(&mut self, _decision: &StatementDecision, _now: Timestamp) {}
     /// Remembers that an error shows a row of this relation.
     fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
     /// Returns true if the delegation has read a further tag since the last forwarded statement was
@@ -538,7 +538,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     }
     /// Returns true if a rule needs the planner's row estimate for this statement and it is not
     /// known yet.
-    fn wants_estimate(&self, _ruling: &StatementDecision) -> bool {
+    fn wants_estimate(&self, _decision: &StatementDecision) -> bool {
         false
     }
     /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no

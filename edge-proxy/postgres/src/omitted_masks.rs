@@ -41,19 +41,19 @@ pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> Para
     if kept.is_empty() { ParameterValues::Unknown } else { ParameterValues::KeepColumns(kept) }
 }
 
-/// Returns `ruling` with the SQL to send for these values.
+/// Returns `decision` with the SQL to send for these values.
 pub(crate) fn with_values(
     gate: &mut impl Gate,
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     values: &ParameterValues,
     now: Timestamp,
 ) -> Arc<StatementDecision> {
-    let is_denied = |it: &StatementDecision| matches!(it.decision.verdict, Verdict::Deny(_));
-    if !matches!(values, ParameterValues::KeepColumns(_)) || is_denied(&ruling) {
-        return ruling;
+    let is_denied = |it: &StatementDecision| matches!(it.policy.verdict, Verdict::Deny(_));
+    if !matches!(values, ParameterValues::KeepColumns(_)) || is_denied(&decision) {
+        return decision;
     }
     let hints = StatementHints { parameters: values.clone(), ..StatementHints::default() };
-    let omitting = gate.rule_with(&ruling.text, hints, now);
+    let omitting = gate.rule_with(&decision.text, hints, now);
     // That decision lacks the row estimate and the session's other hints, so only its SQL is used.
-    if is_denied(&omitting) { omitting } else { Arc::new(ruling.with_sql_of(&omitting)) }
+    if is_denied(&omitting) { omitting } else { Arc::new(decision.with_sql_of(&omitting)) }
 }

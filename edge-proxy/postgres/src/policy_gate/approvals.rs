@@ -31,8 +31,8 @@ impl PolicyGate {
     }
 
     /// Returns true if a name in the statement could refer to a temporary relation or its type.
-    fn may_name_temporary(&self, ruling: &StatementDecision) -> bool {
-        let text = String::from_utf8_lossy(&ruling.text).to_lowercase();
+    fn may_name_temporary(&self, decision: &StatementDecision) -> bool {
+        let text = String::from_utf8_lossy(&decision.text).to_lowercase();
         let is_named = |name: &String| text.contains(&name.to_lowercase()) || text.contains("u&");
         self.names.temp_relations.iter().any(is_named)
     }
@@ -54,32 +54,34 @@ impl ApprovalSupport for PolicyGate {
         Some(&*self.key.delegated.as_ref()?.delegation).filter(|it| it.deployment.is_some())
     }
 
-    fn destroyed_data(&self, ruling: &StatementDecision) -> Option<writ_sql::DestroyedData> {
+    fn destroyed_data(&self, decision: &StatementDecision) -> Option<writ_sql::DestroyedData> {
         let allowance = &self.deployment()?.deployment.as_ref()?.allowance;
-        let text = std::str::from_utf8(&ruling.text)
+        let text = std::str::from_utf8(&decision.text)
             .ok()
-            .filter(|_| ruling.rules() == writ_policy::session::deployment::DROP_RULE)?;
+            .filter(|_| decision.rules() == writ_policy::session::deployment::DROP_RULE)?;
         let effects =
             writ_sql::guarded_effects(text, self.catalog(), &self.sql_names, allowance).ok()?;
         Some(effects.destroyed).filter(|it| !it.0.is_empty())
     }
 
-    fn impact(&self, rulings: &[&StatementDecision]) -> Option<Impact> {
-        let texts =
-            rulings.iter().filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
+    fn impact(&self, decisions: &[&StatementDecision]) -> Option<Impact> {
+        let texts = decisions
+            .iter()
+            .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
         self.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
     }
 
-    fn check_dry_run(&self, ruling: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
-        if self.may_name_temporary(ruling) {
+    fn check_dry_run(&self, decision: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
+        if self.may_name_temporary(decision) {
             return Err(
                 "it may use a temporary table, which no other connection can see".to_owned()
             );
         }
-        let text = String::from_utf8_lossy(&ruling.text);
-        let scope = self.analyze(|context| writ_sql::dry_run_scope(&text, &ruling.facts, context));
+        let text = String::from_utf8_lossy(&decision.text);
+        let scope =
+            self.analyze(|context| writ_sql::dry_run_scope(&text, &decision.facts, context));
         let scope = scope.ok_or("the requester's masks are not known")??;
-        if ruling.guesses > 0 {
+        if decision.guesses > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }
         // A count answers a query, so the requester must be allowed to run that query unapproved.
@@ -107,27 +109,27 @@ impl ApprovalSupport for PolicyGate {
         parse_row_counts(row, self.catalog())
     }
 
-    fn matching_template(&self, ruling: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
-        let text = std::str::from_utf8(&ruling.text).ok()?;
+    fn matching_template(&self, decision: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
+        let text = std::str::from_utf8(&decision.text).ok()?;
         let covers = |it: &Arc<ApprovedTemplate>| {
             self.names.standard_conforming_strings
                 && writ_sql::matches_template(&it.sql, text)
                 && it.terms.search_path == self.permanent_path()
-                && !self.may_name_temporary(ruling)
+                && !self.may_name_temporary(decision)
                 && it.is_intact(self.catalog())
         };
         self.templates().into_iter().find(covers)
     }
 
-    fn may_use_time(&self, ruling: &StatementDecision) -> bool {
+    fn may_use_time(&self, decision: &StatementDecision) -> bool {
         writ_sql::may_use_time(
-            &String::from_utf8_lossy(&ruling.text),
-            &ruling.facts,
+            &String::from_utf8_lossy(&decision.text),
+            &decision.facts,
             self.catalog(),
         )
     }
 
-    fn calls_user_functions(&self, ruling: &StatementDecision) -> bool {
+    fn calls_user_functions(&self, decision: &StatementDecision) -> bool {
         let catalog = self.catalog();
         let is_called = |name: &String| {
             let (schema, name) = name.split_once('.').unwrap_or_default();
@@ -137,12 +139,12 @@ impl ApprovalSupport for PolicyGate {
                 && (overloads.peek().is_none()
                     || !overloads.all(|it| catalog.behind().is_trigger_function(it.oid)))
         };
-        let is_known = ruling
+        let is_known = decision
             .facts
             .opaque
             .iter()
             .all(|it| matches!(it, writ_model::OpaqueReason::StoredCode(_)));
-        !is_known || ruling.facts.functions.iter().any(is_called)
+        !is_known || decision.facts.functions.iter().any(is_called)
     }
 
     fn bind_template(&self, sql: &str, template: &mut Template) {

@@ -46,16 +46,16 @@ impl PolicyGate {
     /// See [`crate::Gate::footing`].
     pub(super) fn footing_of(
         &self,
-        rulings: &[&StatementDecision],
+        decisions: &[&StatementDecision],
         seen: CatalogView,
     ) -> DependencyDigests {
         let mut facts = StatementFacts::default();
-        for of_one in rulings.iter().map(|ruling| &ruling.facts) {
+        for of_one in decisions.iter().map(|decision| &decision.facts) {
             facts.reads.extend(of_one.reads.iter().cloned());
             facts.writes.extend(of_one.writes.iter().cloned());
             facts.defines.extend(of_one.defines.iter().cloned());
         }
-        let texts: Vec<&[u8]> = rulings.iter().map(|ruling| &*ruling.text).collect();
+        let texts: Vec<&[u8]> = decisions.iter().map(|decision| &*decision.text).collect();
         let basis = self.basis_now();
         let (own, shared) = (basis.catalog, &*self.state.catalog);
         // Names are unique within a schema, so a different OID here means that this session
@@ -76,7 +76,7 @@ impl PolicyGate {
             .then(|| NameContext { temp_relations: Vec::new(), ..basis.names.clone() });
         let names = permanent.as_ref().unwrap_or(basis.names);
         let digests = BasisInputs { catalog, names, ..basis }.footing(&texts, &facts, without);
-        DependencyDigests { replaced: self.replaced_creations(rulings), ..digests }
+        DependencyDigests { replaced: self.replaced_creations(decisions), ..digests }
     }
 
     /// See [`crate::Gate::approved_ahead`].
@@ -107,9 +107,9 @@ impl PolicyGate {
     }
 
     /// See [`crate::Gate::once_defined`].
-    pub(super) fn decision_of_known(&self, ruling: &StatementDecision) -> Decision {
+    pub(super) fn decision_of_known(&self, decision: &StatementDecision) -> Decision {
         use writ_model::OpaqueReason as R;
-        let mut facts = StatementFacts::clone(&ruling.facts);
+        let mut facts = StatementFacts::clone(&decision.facts);
         let is_new = |function: &String| {
             let name = function.rsplit('.').next().unwrap_or(function);
             self.catalog().functions_named(name).next().is_none()
@@ -119,8 +119,8 @@ impl PolicyGate {
             R::UntrustedFunction(function) => !is_new(function),
             _ => true,
         });
-        if facts.opaque.len() == ruling.facts.opaque.len() {
-            return Decision::clone(&ruling.decision);
+        if facts.opaque.len() == decision.facts.opaque.len() {
+            return Decision::clone(&decision.policy);
         }
         let context = self.key.context(self.now, self.usage(self.now));
         let subject = self.state.subject(&self.actor);
@@ -252,13 +252,13 @@ impl BasisInputs<'_> {
 
     /// Returns statements that, when prepared, make the server lock the objects that a statement
     /// references. They execute nothing.
-    pub(super) fn locks(&self, ruling: &StatementDecision) -> Vec<String> {
-        if estimable(&ruling.facts) {
+    pub(super) fn locks(&self, decision: &StatementDecision) -> Vec<String> {
+        if estimable(&decision.facts) {
             // Parsing a query or DML statement locks everything that it uses, including views and
             // their base relations.
-            return vec![String::from_utf8_lossy(ruling.sent()).into_owned()];
+            return vec![String::from_utf8_lossy(decision.sent()).into_owned()];
         }
-        let text = String::from_utf8_lossy(&ruling.text);
+        let text = String::from_utf8_lossy(&decision.text);
         let named = named_relations(&text, self.catalog, self.names);
         named.chunks(LOCKED_AT_ONCE_MAX).map(select_from).collect()
     }

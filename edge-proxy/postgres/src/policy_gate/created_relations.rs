@@ -20,7 +20,7 @@ pub(super) struct CreatedName {
 
 impl PolicyGate {
     /// Returns the names that these statements created, but that refer to older relations now.
-    pub(super) fn replaced_creations(&self, rulings: &[&StatementDecision]) -> BTreeSet<String> {
+    pub(super) fn replaced_creations(&self, decisions: &[&StatementDecision]) -> BTreeSet<String> {
         let Some(earlier) = &self.earlier else { return BTreeSet::new() };
         let is_replaced = |name: &&(String, String)| {
             let created = earlier.created.iter().rfind(|it| it.name == **name);
@@ -29,7 +29,8 @@ impl PolicyGate {
                 .zip(created)
                 .is_some_and(|(found, created)| found.oid <= created.after_oid)
         };
-        let creations = rulings.iter().map(|it| &it.facts.defined).filter(|it| it.moves.is_empty());
+        let creations =
+            decisions.iter().map(|it| &it.facts.defined).filter(|it| it.moves.is_empty());
         creations
             .flat_map(|it| &it.creates)
             .filter(is_replaced)

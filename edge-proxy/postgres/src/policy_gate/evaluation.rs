@@ -38,15 +38,15 @@ impl PolicyGate {
             facts.statements = 1;
             return self.ruled(text, facts, None, &question, expected);
         };
-        if let Some(ruling) = self.decide_own_call(text, &question, expected) {
-            return ruling;
+        if let Some(decision) = self.decide_own_call(text, &question, expected) {
+            return decision;
         }
         let analysis = writ_sql::analyze(text, question.catalog, question.names);
         let mut answered = DecisionSource::default();
         let decided = question.decide_on(text, &analysis, |facts| {
-            let (decision, from) = self.answer(&question, facts);
+            let (policy, from) = self.answer(&question, facts);
             answered = from;
-            decision
+            policy
         });
         // Different SQL with the same facts may have a different row estimate.
         let shares = expected.is_none()
@@ -55,12 +55,12 @@ impl PolicyGate {
         if shares
             && let Some(known) =
                 answered.known.filter(|known| is_built_from(known, &decided, masks))
-            && let Some(ruling) = known.for_text(text, decided.qualified.clone().map(sql_bytes))
+            && let Some(decision) = known.for_text(text, decided.qualified.clone().map(sql_bytes))
         {
-            self.scope.note(&ruling, &known);
-            return ruling;
+            self.scope.note(&decision, &known);
+            return decision;
         }
-        self.ruling(text.as_bytes(), decided, answered.inputs, &question, expected)
+        self.decision(text.as_bytes(), decided, answered.inputs, &question, expected)
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
@@ -81,32 +81,32 @@ impl PolicyGate {
             let request = RoleCall::read(text)?;
             (request.facts(), request.sent(&self.state, self.key.login)?, None)
         };
-        let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
-        ruling.qualified = Some(sql_bytes(sent));
-        ruling.stops = stops;
-        Some(ruling)
+        let mut decision = self.ruled(text.as_bytes(), facts, None, question, expected);
+        decision.qualified = Some(sql_bytes(sent));
+        decision.stops = stops;
+        Some(decision)
     }
 
-    /// Returns a template that applies `ruling` to other statements of the same shape. A statement
+    /// Returns a template that applies `decision` to other statements of the same shape. A statement
     /// with different literals is decided from scratch to confirm it, so a cached decision equals a
     /// fresh one (E5).
     pub(super) fn template(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         now: Timestamp,
     ) -> Option<ShapeTemplate> {
-        let text = std::str::from_utf8(&ruling.text).ok()?;
-        let sent = ruling.changed_sql().map(std::str::from_utf8).transpose().ok()?;
+        let text = std::str::from_utf8(&decision.text).ok()?;
+        let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
         let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.matches_any());
-        if (matches && ruling.reads_masks()) || secrets::may_hold_one(&ruling.text) {
+        if (matches && decision.reads_masks()) || secrets::may_hold_one(&decision.text) {
             return None;
         }
-        let assignments = ruling.rewritten.is_none() && !ruling.redact_binds;
+        let assignments = decision.rewritten.is_none() && !decision.redact_binds;
         ShapeTemplate::new(text, sent, assignments, |probe| {
             let fresh = self.decide(probe.as_bytes(), None, now);
             let sql = fresh.changed_sql();
-            (ruling.for_other_literals(probe, sql.map(Box::from))? == fresh)
+            (decision.for_other_literals(probe, sql.map(Box::from))? == fresh)
                 .then(|| sql.map(|sql| String::from_utf8_lossy(sql).into_owned()))
         })
     }
@@ -178,7 +178,7 @@ impl PolicyGate {
         let of_text = rows_expected.is_some() || rows_undone.is_some();
         match self.scope.of_facts(facts).filter(|_| !of_text) {
             Some(known) => (
-                Decision::clone(&known.decision),
+                Decision::clone(&known.policy),
                 DecisionSource { inputs: known.inputs.clone(), known: Some(known) },
             ),
             None => {
@@ -204,17 +204,17 @@ impl PolicyGate {
             question.asker.context.deployment().is_some()
                 && !matches!(answer.verdict, Verdict::Deny(_))
         });
-        let (decision, sqlstate) =
-            question.judge(&facts, guarded.map_or(answer, |it| Decision::clone(&it.decision)));
-        let mut decided = DecisionOutcome::new(facts, decision, sqlstate);
+        let (policy, sqlstate) =
+            question.judge(&facts, guarded.map_or(answer, |it| Decision::clone(&it.policy)));
+        let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
         if let Some(StatementDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
         }
-        self.ruling(text, decided, answered.inputs, question, expected)
+        self.decision(text, decided, answered.inputs, question, expected)
     }
 
-    fn ruling(
+    fn decision(
         &self,
         text: &[u8],
         mut decided: DecisionOutcome,
@@ -233,29 +233,32 @@ impl PolicyGate {
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
             writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
-        let mut ruling = statement_profile::ruling(
+        let mut decision = statement_profile::decision(
             text,
             decided,
             &by_triggers,
             question.masks,
             question.sensitive,
         );
-        if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
-            let mut screen = self.screen(&ruling.facts, question.asker.context.now);
-            if ruling.masking.lost_costs {
+        if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
+            let mut screen = self.screen(&decision.facts, question.asker.context.now);
+            if decision.masking.lost_costs {
                 screen.get_or_insert_default().adds_costs = true;
             }
-            ruling.screen = screen.map(Arc::new);
-            ruling.masking.replaces_screened =
-                super::screening::replaced_columns(self, &ruling.facts, question.asker.context.now);
+            decision.screen = screen.map(Arc::new);
+            decision.masking.replaces_screened = super::screening::replaced_columns(
+                self,
+                &decision.facts,
+                question.asker.context.now,
+            );
         }
-        ruling.inputs = inputs;
-        ruling.expected = expected;
+        decision.inputs = inputs;
+        decision.expected = expected;
         if redacts {
-            ruling.redact_binds = true;
-            ruling.profile = ruling.profile.without_text().unwrap_or(ruling.profile);
+            decision.redact_binds = true;
+            decision.profile = decision.profile.without_text().unwrap_or(decision.profile);
         }
-        ruling
+        decision
     }
 
     /// Returns true if policy does not let the principal read every column of a relation without an approval.
@@ -274,15 +277,19 @@ impl PolicyGate {
     /// Refuses a statement because the masks could not be evaluated (C5).
     fn without_masks(&self, text: &[u8], denial: Denial) -> StatementDecision {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
-        self.plain_ruling(
+        self.plain_decision(
             text,
             DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),
         )
     }
 
     /// Builds a `StatementDecision` for a statement that uses no relation.
-    pub(super) fn plain_ruling(&self, text: &[u8], decided: DecisionOutcome) -> StatementDecision {
-        statement_profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
+    pub(super) fn plain_decision(
+        &self,
+        text: &[u8],
+        decided: DecisionOutcome,
+    ) -> StatementDecision {
+        statement_profile::decision(text, decided, &[], &ColumnMasks::default(), self.sensitive())
     }
 }
 
@@ -299,7 +306,7 @@ struct DecisionSource {
     known: Option<Arc<StatementDecision>>,
 }
 
-/// Returns whether `decided` would give the ruling `known`, which has the same facts, apart from the text. Every field is named,
+/// Returns whether `decided` would give the decision `known`, which has the same facts, apart from the text. Every field is named,
 /// so that a new one cannot be left out of the comparison.
 fn is_built_from(
     known: &StatementDecision,
@@ -321,7 +328,7 @@ fn is_built_from(
     else {
         return false;
     };
-    *known.decision == *decision
+    *known.policy == *decision
         && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
             == *masking
         && written_back.is_empty()

@@ -62,32 +62,35 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
 }
 
 /// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).
-pub(super) fn tell_as(ruling: &mut StatementDecision, prepared: &[Option<Arc<StatementDecision>>]) {
+pub(super) fn tell_as(
+    decision: &mut StatementDecision,
+    prepared: &[Option<Arc<StatementDecision>>],
+) {
     for before in prepared.iter().flatten() {
-        ruling.guesses = ruling.guesses.max(before.guesses);
-        ruling.tries = ruling.tries.max(before.tries);
-        ruling.frees_keys |= before.frees_keys;
+        decision.guesses = decision.guesses.max(before.guesses);
+        decision.tries = decision.tries.max(before.tries);
+        decision.frees_keys |= before.frees_keys;
     }
 }
 
 /// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
 /// Parse message appears in no other record.
 pub(super) fn record_as(
-    ruling: &mut StatementDecision,
+    decision: &mut StatementDecision,
     prepared: &[Option<Arc<StatementDecision>>],
 ) {
-    let Some(mut text) = ruling.profile.clear_text().map(str::to_owned) else { return };
+    let Some(mut text) = decision.profile.clear_text().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {
         text.push_str(PREPARED_BEFORE);
         let Some(of_one) = before.profile.clear_text() else {
             // If any of the statements is redacted, the whole record is.
-            ruling.profile =
-                ruling.profile.without_text().unwrap_or_else(|| ruling.profile.clone());
+            decision.profile =
+                decision.profile.without_text().unwrap_or_else(|| decision.profile.clone());
             return;
         };
         text.push_str(of_one);
     }
-    if let Some(with_all) = ruling.profile.with_text(&text) {
-        ruling.profile = with_all;
+    if let Some(with_all) = decision.profile.with_text(&text) {
+        decision.profile = with_all;
     }
 }

@@ -245,27 +245,27 @@ impl PolicyGate {
         if self.rows_undone(text).is_some() {
             return Arc::new(self.decide(text, None, now));
         }
-        if let Some(ruling) = self.scope.known(text) {
-            return ruling;
+        if let Some(decision) = self.scope.known(text) {
+            return decision;
         }
         let has_shape = self.shape.take(text);
-        if has_shape && let Some(ruling) = self.scope.of_shape(&self.shape, text) {
-            return ruling;
+        if has_shape && let Some(decision) = self.scope.of_shape(&self.shape, text) {
+            return decision;
         }
-        let ruling = Arc::new(self.decide(text, None, now));
+        let decision = Arc::new(self.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
         // session depends on whether it exists. A copy of the catalog is too large to keep.
-        let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
-        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&ruling.facts) {
-            return ruling;
+        let is_momentary = !decision.facts.defined.moves.is_empty() || decision.stops.is_some();
+        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&decision.facts) {
+            return decision;
         }
-        self.scope.remember(&ruling);
+        self.scope.remember(&decision);
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape.
-        if has_shape && ruling.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
-            self.scope.note_shape(&self.shape, &ruling, || self.template(&ruling, now));
+        if has_shape && decision.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
+            self.scope.note_shape(&self.shape, &decision, || self.template(&decision, now));
         }
-        ruling
+        decision
     }
 
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
@@ -307,21 +307,21 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<StatementDecision> {
         self.sql_names.hints = hints;
-        let mut ruling = self.decide(text, None, now);
-        ruling.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
-        Arc::new(ruling)
+        let mut decision = self.decide(text, None, now);
+        decision.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
+        Arc::new(decision)
     }
 
-    fn basis(&self, ruling: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
-        self.basis_now().digest(&ruling.text, executes, &ruling.facts)
+    fn basis(&self, decision: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
+        self.basis_now().digest(&decision.text, executes, &decision.facts)
     }
 
     fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
         self.approved_changes()
     }
 
-    fn footing(&self, rulings: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
-        self.footing_of(rulings, seen)
+    fn footing(&self, decisions: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
+        self.footing_of(decisions, seen)
     }
 
     fn reads_masked(&self, facts: &StatementFacts) -> bool {
@@ -330,8 +330,8 @@ impl Gate for PolicyGate {
 
     fn asking(
         &mut self,
-        ruling: &Arc<StatementDecision>,
-        decision: Decision,
+        decision: &Arc<StatementDecision>,
+        policy: Decision,
     ) -> Arc<StatementDecision> {
         let facts = StatementFacts {
             kinds: [StatementKind::Call].into(),
@@ -339,16 +339,19 @@ impl Gate for PolicyGate {
             ..StatementFacts::default()
         };
         Arc::new(
-            self.plain_ruling(&ruling.text, DecisionOutcome::new(facts, decision, ruling.sqlstate)),
+            self.plain_decision(
+                &decision.text,
+                DecisionOutcome::new(facts, policy, decision.sqlstate),
+            ),
         )
     }
 
-    fn once_defined(&self, ruling: &StatementDecision) -> Decision {
-        self.decision_of_known(ruling)
+    fn once_defined(&self, decision: &StatementDecision) -> Decision {
+        self.decision_of_known(decision)
     }
 
-    fn locks(&self, ruling: &StatementDecision) -> Option<Vec<String>> {
-        Some(self.basis_now().locks(ruling))
+    fn locks(&self, decision: &StatementDecision) -> Option<Vec<String>> {
+        Some(self.basis_now().locks(decision))
     }
 
     fn rule_execute(
@@ -358,9 +361,9 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<StatementDecision> {
         let mut facts = StatementFacts::clone(&outer.facts);
-        for ruling in prepared {
-            match ruling {
-                Some(ruling) => execute_prepared::merge(&mut facts, &ruling.facts),
+        for decision in prepared {
+            match decision {
+                Some(decision) => execute_prepared::merge(&mut facts, &decision.facts),
                 None => {
                     let why = "it was not prepared in this session under this configuration: PREPARE it again";
                     facts.opaque.insert(OpaqueReason::Session(why.into()));
@@ -368,12 +371,12 @@ impl Gate for PolicyGate {
             }
         }
         // The prepared statements were decided with row estimates. Use the largest.
-        let expected = prepared.iter().flatten().filter_map(|ruling| ruling.expected?).max();
-        let mut ruling = self.rule_on_facts(outer, facts, expected.map(Some), now);
-        ruling.qualified.clone_from(&outer.qualified);
-        execute_prepared::tell_as(&mut ruling, prepared);
-        execute_prepared::record_as(&mut ruling, prepared);
-        Arc::new(ruling)
+        let expected = prepared.iter().flatten().filter_map(|decision| decision.expected?).max();
+        let mut decision = self.rule_on_facts(outer, facts, expected.map(Some), now);
+        decision.qualified.clone_from(&outer.qualified);
+        execute_prepared::tell_as(&mut decision, prepared);
+        execute_prepared::record_as(&mut decision, prepared);
+        Arc::new(decision)
     }
 
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
@@ -389,7 +392,7 @@ impl Gate for PolicyGate {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
-        Arc::new(self.plain_ruling(b"", DecisionOutcome::new(facts, decision, sqlstate)))
+        Arc::new(self.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)))
     }
 
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {
@@ -411,7 +414,7 @@ impl Gate for PolicyGate {
         let (here, stamp) = (Arc::clone(&self.names), self.changes.stamp);
         let is_on_main_login = self.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
-        let ruling = match (before.parameters.clone(), before.expected) {
+        let decision = match (before.parameters.clone(), before.expected) {
             (parameters @ ParameterValues::Bound(_), _) => {
                 let hints = StatementHints { parameters, ..StatementHints::default() };
                 self.rule_with(&before.text, hints, now)
@@ -419,10 +422,10 @@ impl Gate for PolicyGate {
             (_, Some(rows)) => self.rule_expecting(&before.text, rows, now),
             (_, None) => self.rule(&before.text, now),
         };
-        let ruling = crate::omitted_masks::with_values(self, ruling, &before.parameters, now);
+        let decision = crate::omitted_masks::with_values(self, decision, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
         (self.changes.stamp, self.connection.is_on_main_login) = (stamp, is_on_main_login);
-        ruling
+        decision
     }
 
     fn code_may_run(&self, facts: &StatementFacts) -> bool {
@@ -455,11 +458,11 @@ impl Gate for PolicyGate {
         }
     }
 
-    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
-        ruling.expected.is_none()
+    fn wants_estimate(&self, decision: &StatementDecision) -> bool {
+        decision.expected.is_none()
             && self.state.policies.wants_estimates()
-            && !matches!(ruling.decision.verdict, Verdict::Deny(_))
-            && estimable(&ruling.facts)
+            && !matches!(decision.policy.verdict, Verdict::Deny(_))
+            && estimable(&decision.facts)
     }
 
     fn rule_expecting(
@@ -468,16 +471,16 @@ impl Gate for PolicyGate {
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<StatementDecision> {
-        let ruling = Arc::new(self.decide(text, Some(rows), now));
-        if !self.is_labelled(&ruling.facts) && self.rows_undone(text).is_none() {
-            self.scope.remember_text(&ruling);
+        let decision = Arc::new(self.decide(text, Some(rows), now));
+        if !self.is_labelled(&decision.facts) && self.rows_undone(text).is_none() {
+            self.scope.remember_text(&decision);
         }
-        ruling
+        decision
     }
 
     fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
         self.earlier.get_or_insert_default().undone.note(text, rows);
-        let waits = matches!(self.rule(text, now).decision.verdict, Verdict::Hold(_));
+        let waits = matches!(self.rule(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
             self.changes.stamp += 1;
@@ -512,15 +515,15 @@ impl Gate for PolicyGate {
     }
 
     #[inline]
-    fn note_forwarded(&mut self, ruling: &StatementDecision, now: Timestamp) {
-        let facts = &*ruling.facts;
+    fn note_forwarded(&mut self, decision: &StatementDecision, now: Timestamp) {
+        let facts = &*decision.facts;
         if !facts.defined.creates.is_empty() {
             self.note_created(facts);
         }
         if let Some(delegated) = &self.key.delegated {
             let earlier = self.earlier.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
-            earlier.used.iter().for_each(|it| it.note(&ruling.text, facts));
+            earlier.used.iter().for_each(|it| it.note(&decision.text, facts));
             self.charge_delegation(facts, now);
         }
     }

@@ -16,8 +16,8 @@ use crate::secrets;
 /// The maximum length of SQL to record verbatim, in bytes. Longer SQL is recorded as a digest.
 const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Builds the ruling on `text`. `by_triggers` are the relations that triggers may write when it runs.
-pub(super) fn ruling(
+/// Builds the decision on `text`. `by_triggers` are the relations that triggers may write when it runs.
+pub(super) fn decision(
     text: &[u8],
     decided: DecisionOutcome,
     by_triggers: &[RelationUse],
@@ -25,7 +25,9 @@ pub(super) fn ruling(
     sensitive: &SensitiveColumns,
 ) -> StatementDecision {
     let masked = decided.reads_masks();
-    let DecisionOutcome { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
+    let DecisionOutcome {
+        facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
+    } = decided;
     let DecisionOutcome { written_back, asks_constraints, tries, frees_keys, .. } = decided;
 
     let mut profile = StatementProfile {
@@ -38,19 +40,19 @@ pub(super) fn ruling(
         decision: DecisionKind::Deny,
         rules: Vec::new(),
         reason: String::new(),
-        epoch: decision.epoch,
+        epoch: policy.epoch,
         masked_columns: vec![],
         rewritten: rewritten.is_some(),
     };
     if masked {
         profile.masked_columns = masked_columns(&profile.reads);
     }
-    describe(&decision, &mut profile);
+    describe(&policy, &mut profile);
     let touched = touched(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
     let redact_binds = touched.iter().any(|c| !c.tag.is_empty())
         || facts.opaque.iter().any(hides_columns)
-        || moves_real_values(&decision, &facts);
+        || moves_real_values(&policy, &facts);
     profile.text = recorded_text(text, &facts, redact_binds);
     if redact_binds {
         unquote(&mut profile, &facts);
@@ -63,7 +65,7 @@ pub(super) fn ruling(
         profile: EncodedStatement::from(&profile),
         inputs: None,
         facts: std::sync::Arc::new(facts),
-        decision: std::sync::Arc::new(decision),
+        policy: std::sync::Arc::new(policy),
         sqlstate,
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,

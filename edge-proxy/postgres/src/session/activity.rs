@@ -50,8 +50,8 @@ impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
-        let (doing, ruling) = self.doing();
-        let shown = ruling.and_then(recorded_text);
+        let (doing, decision) = self.doing();
+        let shown = decision.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
         ActivitySnapshot { doing, statements: self.recorder.statement_count, text }
     }
@@ -59,10 +59,10 @@ impl<G: Gate> Session<G> {
     fn doing(&self) -> (SessionState, Option<&StatementDecision>) {
         match &self.admission {
             Some(PendingAdmission::Held(held)) => {
-                return (SessionState::Held { request: held.id.clone() }, Some(held.ruling()));
+                return (SessionState::Held { request: held.id.clone() }, Some(held.decision()));
             }
             Some(PendingAdmission::Recorded { run, .. }) => {
-                return (SessionState::Recording, Some(&run.ruling));
+                return (SessionState::Recording, Some(&run.decision));
             }
             None => {}
         }
@@ -73,7 +73,7 @@ impl<G: Gate> Session<G> {
             _ => None,
         });
         if let Some(run) = running {
-            return (SessionState::Running { since: run.started }, Some(&run.ruling));
+            return (SessionState::Running { since: run.started }, Some(&run.decision));
         }
         if matches!(self.lease, ConnectionLease::None { asked: true, .. }) {
             return (SessionState::WaitingForConnection, None);
@@ -89,9 +89,10 @@ impl<G: Gate> Session<G> {
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
 /// needs no redaction.
-fn recorded_text(ruling: &StatementDecision) -> Option<&[u8]> {
-    let whole = || (ruling.profile.keeps_text() && !ruling.redact_binds).then_some(&*ruling.text);
-    ruling.profile.clear_text().map(str::as_bytes).or_else(whole)
+fn recorded_text(decision: &StatementDecision) -> Option<&[u8]> {
+    let whole =
+        || (decision.profile.keeps_text() && !decision.redact_binds).then_some(&*decision.text);
+    decision.profile.clear_text().map(str::as_bytes).or_else(whole)
 }
 
 /// Truncates `text` to `bytes_max` bytes, and appends an ellipsis if it was longer.

@@ -42,13 +42,15 @@ pub(crate) enum PendingAdmission {
 }
 
 impl PendingAdmission {
-    /// Returns true if this admission is for exactly the SQL that `ruling` would send (E1).
-    fn is_of(&self, ruling: &StatementDecision) -> bool {
+    /// Returns true if this admission is for exactly the SQL that `decision` would send (E1).
+    fn is_of(&self, decision: &StatementDecision) -> bool {
         match self {
-            Self::Held(held) => held.ruling.text == ruling.text,
+            Self::Held(held) => held.decision.text == decision.text,
             Self::Recorded { run, .. } => {
-                let denied = matches!(ruling.decision.verdict, Verdict::Deny(_));
-                !denied && run.ruling.text == ruling.text && run.ruling.sent() == ruling.sent()
+                let denied = matches!(decision.policy.verdict, Verdict::Deny(_));
+                !denied
+                    && run.decision.text == decision.text
+                    && run.decision.sent() == decision.sent()
             }
         }
     }
@@ -66,9 +68,9 @@ pub(crate) const AS_THE_SERVER: &str = "";
 const LOOKS_STATEMENTS_UP: &str = "FetchPreparedStatement";
 
 /// Returns the DETAIL field for Writ's errors and notices about a statement.
-pub(crate) fn detail(ruling: &StatementDecision, request: Option<&ApprovalId>) -> String {
-    let rules = ruling.rules();
-    let epoch = ruling.decision.epoch;
+pub(crate) fn detail(decision: &StatementDecision, request: Option<&ApprovalId>) -> String {
+    let rules = decision.rules();
+    let epoch = decision.policy.epoch;
     match request {
         Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
         None => format!("rule={rules} epoch={epoch}"),
@@ -90,30 +92,30 @@ impl<G: Gate> Session<G> {
     /// event.
     pub(crate) fn admit(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        match self.admission_of(ruling, cx) {
+        match self.admission_of(decision, cx) {
             None => {
                 let number = self.recorder.next_number();
                 let enough =
-                    self.guessed_enough(ruling, cx).or_else(|| self.took_enough(ruling, cx));
-                match (&ruling.decision.verdict, enough) {
+                    self.guessed_enough(decision, cx).or_else(|| self.took_enough(decision, cx));
+                match (&decision.policy.verdict, enough) {
                     (Verdict::Allow | Verdict::Hold(_), Some(message)) => {
-                        let denied = denied_by_budget(ruling, &message);
+                        let denied = denied_by_budget(decision, &message);
                         self.withhold(number, &denied, protocol, bind, None, message, cx)
                     }
                     (Verdict::Allow, None) => {
-                        self.charge_offered(ruling, cx);
-                        self.record(number, (ruling, ruling), protocol, bind, None, cx)
+                        self.charge_offered(decision, cx);
+                        self.record(number, (decision, decision), protocol, bind, None, cx)
                     }
-                    (Verdict::Deny(_), _) => self.refuse(number, ruling, protocol, bind, cx),
-                    (Verdict::Hold(_), None) => self.hold(number, ruling, protocol, bind, cx),
+                    (Verdict::Deny(_), _) => self.refuse(number, decision, protocol, bind, cx),
+                    (Verdict::Hold(_), None) => self.hold(number, decision, protocol, bind, cx),
                 }
             }
-            Some(PendingAdmission::Held(held)) => self.resume(held, ruling, protocol, bind, cx),
+            Some(PendingAdmission::Held(held)) => self.resume(held, decision, protocol, bind, cx),
             Some(PendingAdmission::Recorded { seq, run }) => self.go_when_durable(seq, run, cx),
         }
     }
@@ -121,10 +123,10 @@ impl<G: Gate> Session<G> {
     /// Takes the pending admission if it is for this statement, and abandons it otherwise.
     fn admission_of(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &mut StepContext<'_>,
     ) -> Option<PendingAdmission> {
-        if self.admission.as_ref().is_some_and(|admission| !admission.is_of(ruling)) {
+        if self.admission.as_ref().is_some_and(|admission| !admission.is_of(decision)) {
             self.abandon_admission("another statement replaced it", cx);
         }
         self.admission.take()
@@ -135,23 +137,23 @@ impl<G: Gate> Session<G> {
     fn void(
         &mut self,
         held: &mut HeldStatement,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
         cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason: BASIS_CHANGED });
         dry_run::abandon(self, cx);
         // Do not wait for a new approval while holding locks that block other sessions.
-        if matches!(ruling.decision.verdict, Verdict::Hold(_))
+        if matches!(decision.policy.verdict, Verdict::Hold(_))
             && held.seal == RecheckState::Open
             && held.asked_again < ASKED_AGAIN_MAX
         {
             // A new statement number makes the session ignore updates for the old request.
             let number = self.recorder.next_number();
-            let mut shown = self.shown(ruling, bind);
-            let purpose = self.purpose(ruling, bind, &mut shown);
+            let mut shown = self.shown(decision, bind);
+            let purpose = self.purpose(decision, bind, &mut shown);
             let (what, again) = ((purpose, shown), held.asked_again + 1);
-            return Some(self.ask(number, ruling, bind, what, again, cx));
+            return Some(self.ask(number, decision, bind, what, again, cx));
         }
         held.stage = HoldStage::Ended(CHANGED.to_owned());
         None
@@ -160,14 +162,14 @@ impl<G: Gate> Session<G> {
     fn resume(
         &mut self,
         mut held: Box<HeldStatement>,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         if !matches!(held.stage, HoldStage::Ended(_))
-            && !self.still_stands(&mut held.asked_on, ruling)
-            && let Some(asked) = self.void(&mut held, ruling, bind, cx)
+            && !self.still_stands(&mut held.asked_on, decision)
+            && let Some(asked) = self.void(&mut held, decision, bind, cx)
         {
             return asked;
         }
@@ -175,11 +177,11 @@ impl<G: Gate> Session<G> {
             // No pre-approved change or template covers the statement, so it needs its own approval.
             held.explain_unused_template(self.freshness.charset, cx.out);
             let number = self.recorder.next_number();
-            let mut shown = self.shown(ruling, bind);
-            let purpose = self.wait_or_leave(ruling, bind, &mut shown);
-            return self.ask(number, ruling, bind, (purpose, shown), 0, cx);
+            let mut shown = self.shown(decision, bind);
+            let purpose = self.wait_or_leave(decision, bind, &mut shown);
+            return self.ask(number, decision, bind, (purpose, shown), 0, cx);
         }
-        if matches!(ruling.decision.verdict, Verdict::Deny(_))
+        if matches!(decision.policy.verdict, Verdict::Deny(_))
             && held.asked != HoldKind::Change
             && !matches!(held.stage, HoldStage::Ended(_))
         {
@@ -189,34 +191,42 @@ impl<G: Gate> Session<G> {
                 id: held.id.clone(),
                 reason: "policy now refuses the statement",
             });
-            return self.refuse(held.number, ruling, protocol, bind, cx);
+            return self.refuse(held.number, decision, protocol, bind, cx);
         }
         match &held.stage {
-            HoldStage::Asked => request::send_when_measured(self, &mut held, ruling, bind, cx),
+            HoldStage::Asked => request::send_when_measured(self, &mut held, decision, bind, cx),
             HoldStage::Waiting | HoldStage::Using => {}
             HoldStage::Granted => {
-                if let Some(asked_again) = request::use_grant(self, &mut held, ruling, bind, cx) {
+                if let Some(asked_again) = request::use_grant(self, &mut held, decision, bind, cx) {
                     return asked_again;
                 }
             }
             HoldStage::Used => {
-                match routing::sealed_on_its_login(self, &mut held, ruling, protocol, cx) {
+                match routing::sealed_on_its_login(self, &mut held, decision, protocol, cx) {
                     None => {}
                     Some(Ok(())) => {
-                        return request::record_approved(self, &held, ruling, protocol, bind, cx);
+                        return request::record_approved(self, &held, decision, protocol, bind, cx);
                     }
                     Some(Err(reason)) => {
-                        let message = not_run(ruling, held.id.as_ref(), &reason);
+                        let message = not_run(decision, held.id.as_ref(), &reason);
                         let id = held.id.as_ref();
-                        return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
+                        return self.withhold(
+                            held.number,
+                            decision,
+                            protocol,
+                            bind,
+                            id,
+                            message,
+                            cx,
+                        );
                     }
                 }
             }
             HoldStage::Left | HoldStage::Ended(_) => {
-                let asking = (held.asked == HoldKind::Change).then(|| Arc::clone(&held.ruling));
-                let (ruling, id) = (asking.as_ref().unwrap_or(ruling), held.id.as_ref());
-                let message = held.last_words(ruling);
-                return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
+                let asking = (held.asked == HoldKind::Change).then(|| Arc::clone(&held.decision));
+                let (decision, id) = (asking.as_ref().unwrap_or(decision), held.id.as_ref());
+                let message = held.last_words(decision);
+                return self.withhold(held.number, decision, protocol, bind, id, message, cx);
             }
         }
         self.admission = Some(PendingAdmission::Held(held));
@@ -227,39 +237,39 @@ impl<G: Gate> Session<G> {
     fn hold(
         &mut self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         if self.replies.has_failed()
-            && !ruling.facts.session.contains(&SessionEffect::TransactionEnd)
+            && !decision.facts.session.contains(&SessionEffect::TransactionEnd)
         {
             // Do not request approval for a statement that the server would reject.
             let message =
                 DiagnosticMessage::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
-            return self.withhold(number, ruling, protocol, bind, None, message, cx);
+            return self.withhold(number, decision, protocol, bind, None, message, cx);
         }
-        let Some(allowed) = deployment::allowed_if_empty(self, ruling, cx) else {
+        let Some(allowed) = deployment::allowed_if_empty(self, decision, cx) else {
             return AdmissionOutcome::Wait;
         };
         if let Some(allowed) = allowed {
-            return self.record(number, (ruling, &allowed), protocol, bind, None, cx);
+            return self.record(number, (decision, &allowed), protocol, bind, None, cx);
         }
         if self.follows_changes() && !self.replies.drained(cx) {
             // The statement's position in a change depends on whether the earlier statements have
             // run.
             return AdmissionOutcome::Wait;
         }
-        let mut shown = self.shown(ruling, bind);
-        let purpose = self.purpose(ruling, bind, &mut shown);
+        let mut shown = self.shown(decision, bind);
+        let purpose = self.purpose(decision, bind, &mut shown);
         match shown.refusal() {
-            None => self.ask(number, ruling, bind, (purpose, shown), 0, cx),
+            None => self.ask(number, decision, bind, (purpose, shown), 0, cx),
             Some(mut message) => {
-                message.detail = detail(ruling, None);
+                message.detail = detail(decision, None);
                 message.hint =
-                    super::approval::deployment::next_step(ruling).unwrap_or(message.hint);
-                self.withhold(number, ruling, protocol, bind, None, message, cx)
+                    super::approval::deployment::next_step(decision).unwrap_or(message.hint);
+                self.withhold(number, decision, protocol, bind, None, message, cx)
             }
         }
     }
@@ -269,7 +279,7 @@ impl<G: Gate> Session<G> {
     pub(super) fn record(
         &mut self,
         number: u64,
-        (ruling, recorded): (&Arc<StatementDecision>, &StatementDecision),
+        (decision, recorded): (&Arc<StatementDecision>, &StatementDecision),
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         approval: Option<&ApprovalId>,
@@ -283,12 +293,12 @@ impl<G: Gate> Session<G> {
             approval: approval.or(deployment.as_ref()),
             bind,
         };
-        let run = self.run(number, ruling, None, cx);
-        self.gate.note_forwarded(ruling, cx.now);
+        let run = self.run(number, decision, None, cx);
+        self.gate.note_forwarded(decision, cx.now);
         match self.recorder.write_intent(number, recorded, &parts, cx) {
             Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
             // E6: a strict statement waits for its record; an approved one is strict by definition.
-            Ok(seq) if ruling.decision.strict || approval.is_some() => {
+            Ok(seq) if decision.policy.strict || approval.is_some() => {
                 if seq > self.recorder.durable {
                     cx.out.effects.push(Effect::Sync(seq));
                 }
@@ -302,17 +312,26 @@ impl<G: Gate> Session<G> {
     /// needs no new approval.
     pub(crate) fn admit_continuation(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         bind: BindParameters<'_>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        if let Some(PendingAdmission::Recorded { seq, run }) = self.admission_of(ruling, cx) {
+        if let Some(PendingAdmission::Recorded { seq, run }) = self.admission_of(decision, cx) {
             return self.go_when_durable(seq, run, cx);
         }
         let number = self.recorder.next_number();
-        match ruling.decision.verdict {
-            Verdict::Deny(_) => self.refuse(number, ruling, ProtocolKind::Execute, Some(bind), cx),
-            _ => self.record(number, (ruling, ruling), ProtocolKind::Execute, Some(bind), None, cx),
+        match decision.policy.verdict {
+            Verdict::Deny(_) => {
+                self.refuse(number, decision, ProtocolKind::Execute, Some(bind), cx)
+            }
+            _ => self.record(
+                number,
+                (decision, decision),
+                ProtocolKind::Execute,
+                Some(bind),
+                None,
+                cx,
+            ),
         }
     }
 
@@ -333,33 +352,33 @@ impl<G: Gate> Session<G> {
     fn refuse(
         &mut self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let Verdict::Deny(denial) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
-        if let Some(change) = request::judge_submission(self, &ruling.text, cx.now) {
-            return self.ask_for_change(number, (ruling, protocol), change, cx);
+        let Verdict::Deny(denial) = &decision.policy.verdict else { return AdmissionOutcome::Wait };
+        if let Some(change) = request::judge_submission(self, &decision.text, cx.now) {
+            return self.ask_for_change(number, (decision, protocol), change, cx);
         }
         let mut message = DiagnosticMessage::error(
-            ruling.sqlstate,
+            decision.sqlstate,
             denial.reason.clone(),
             denial.next_step.clone(),
         );
         if denial.next_step == AS_THE_SERVER {
             message.routine = LOOKS_STATEMENTS_UP;
         } else {
-            message.detail = detail(ruling, None);
+            message.detail = detail(decision, None);
         }
-        self.withhold(number, ruling, protocol, bind, None, message, cx)
+        self.withhold(number, decision, protocol, bind, None, message, cx)
     }
 
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn withhold(
         &mut self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         approval: Option<&ApprovalId>,
@@ -368,8 +387,8 @@ impl<G: Gate> Session<G> {
     ) -> AdmissionOutcome {
         dry_run::abandon(self, cx);
         let parts = IntentParts { protocol, effect: RecordEffect::Withheld, approval, bind };
-        let run = self.run(number, ruling, Some(message), cx);
-        match self.recorder.write_intent(number, ruling, &parts, cx) {
+        let run = self.run(number, decision, Some(message), cx);
+        match self.recorder.write_intent(number, decision, &parts, cx) {
             Ok(_) => AdmissionOutcome::Refuse(run),
             // The statement is refused either way, but the error now reports the full spool.
             Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
@@ -379,14 +398,14 @@ impl<G: Gate> Session<G> {
     fn run(
         &self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         refusal: Option<DiagnosticMessage>,
         cx: &StepContext<'_>,
     ) -> RunningStatement {
         RunningStatement {
             number,
             started: cx.now,
-            ruling: Arc::clone(ruling),
+            decision: Arc::clone(decision),
             rows: 0,
             row_limit: 0,
             sqlstate: None,
@@ -411,7 +430,7 @@ impl<G: Gate> Session<G> {
             }
             Some(PendingAdmission::Held(held)) => {
                 dry_run::abandon(self, cx);
-                let message = approval_ended(&held.ruling, held.id.as_ref(), reason);
+                let message = approval_ended(&held.decision, held.id.as_ref(), reason);
                 cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason });
                 let parts = IntentParts {
                     protocol: ProtocolKind::Simple,
@@ -419,8 +438,8 @@ impl<G: Gate> Session<G> {
                     approval: held.id.as_ref(),
                     bind: None,
                 };
-                let run = self.run(held.number, &held.ruling, Some(message), cx);
-                if self.recorder.write_intent(held.number, &held.ruling, &parts, cx).is_ok() {
+                let run = self.run(held.number, &held.decision, Some(message), cx);
+                if self.recorder.write_intent(held.number, &held.decision, &parts, cx).is_ok() {
                     self.finish(&run, true, cx);
                 }
                 run.refusal.map(|message| *message)
@@ -432,24 +451,30 @@ impl<G: Gate> Session<G> {
 /// Returns the decision to record for a statement that an exhausted budget stops.
 #[cold]
 fn denied_by_budget(
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     error: &DiagnosticMessage,
 ) -> Arc<StatementDecision> {
     let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
-    let denied =
-        EXHAUSTED_RULE.parse().ok().and_then(|rule| ruling.overridden(rule, Verdict::Deny(denial)));
-    denied.map_or_else(|| Arc::clone(ruling), Arc::new)
+    let denied = EXHAUSTED_RULE
+        .parse()
+        .ok()
+        .and_then(|rule| decision.overridden(rule, Verdict::Deny(denial)));
+    denied.map_or_else(|| Arc::clone(decision), Arc::new)
 }
 
 /// Returns the error for an approved statement that cannot be forwarded. Its grant is already
 /// consumed.
-fn not_run(ruling: &StatementDecision, id: Option<&ApprovalId>, reason: &str) -> DiagnosticMessage {
+fn not_run(
+    decision: &StatementDecision,
+    id: Option<&ApprovalId>,
+    reason: &str,
+) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was approved but did not run: {reason}"),
         "nothing was changed; run it again to ask for another approval",
     );
-    message.detail = detail(ruling, id);
+    message.detail = detail(decision, id);
     message
 }
 

@@ -25,37 +25,37 @@ impl<G: Gate> Session<G> {
     #[inline]
     pub(crate) fn admit_bound(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         bind: BindParameters<'_>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
-        let facts = &ruling.facts;
+        let facts = &decision.facts;
         let runs = !facts.functions.is_empty()
             && facts.runs_users_code()
-            && !matches!(ruling.decision.verdict, Verdict::Deny(_));
-        if !runs && !routing::is_admitted_at_bind(self, ruling) {
-            return match self.admit_prepared(ruling, cx) {
+            && !matches!(decision.policy.verdict, Verdict::Deny(_));
+        if !runs && !routing::is_admitted_at_bind(self, decision) {
+            return match self.admit_prepared(decision, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
                 AdmissionOutcome::Wait => AdmissionOutcome::Wait,
             };
         }
-        self.admit_planned(ruling, bind, cx)
+        self.admit_planned(decision, bind, cx)
     }
 
     #[cold]
     fn admit_planned(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         bind: BindParameters<'_>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
         // No portal exists yet, so nothing has locked the objects that the approved statement uses.
-        let protocol = match ruling.decision.verdict {
+        let protocol = match decision.policy.verdict {
             Verdict::Hold(_) => ProtocolKind::Parse,
             _ => ProtocolKind::Execute,
         };
-        match self.admit(ruling, protocol, Some(bind), cx) {
+        match self.admit(decision, protocol, Some(bind), cx) {
             AdmissionOutcome::Go(permit, run) => AdmissionOutcome::Go(permit, Some(Box::new(run))),
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
             AdmissionOutcome::Wait => AdmissionOutcome::Wait,
@@ -76,12 +76,12 @@ impl<G: Gate> Session<G> {
     pub(crate) fn take_planned(
         &mut self,
         portal: &[u8],
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
         let planned = &mut self.apart.planned;
         let is_it = |(name, run): &(Box<[u8]>, RunningStatement)| {
-            **name == *portal && Arc::ptr_eq(&run.ruling, ruling)
+            **name == *portal && Arc::ptr_eq(&run.decision, decision)
         };
         let (_, run) = planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
         Some(AdmissionOutcome::Go(Permit::grant(), RunningStatement { started: cx.now, ..run }))

@@ -55,7 +55,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
     replies.copy_in != CopyInState::Running
         && replies.pending.iter().any(|pending| {
             let run = pending.run().filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
-            let facts = run.map(|run| &run.ruling.facts);
+            let facts = run.map(|run| &run.decision.facts);
             let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
             has_written |= facts.is_some_and(|it| may_change(it));
             // An open transaction may have earlier changes.
@@ -73,7 +73,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
 #[must_use]
 pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
     let later = session.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
-    let mut facts = later.filter_map(PendingReply::run).map(|run| &run.ruling.facts);
+    let mut facts = later.filter_map(PendingReply::run).map(|run| &run.decision.facts);
     may_commit(session)
         && facts.any(|it| may_change(it) || it.session.contains(&SessionEffect::TransactionEnd))
 }

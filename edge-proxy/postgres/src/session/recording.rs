@@ -68,25 +68,25 @@ impl StatementRecorder {
     pub(crate) fn write_intent(
         &mut self,
         number: u64,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         parts: &IntentParts<'_>,
         cx: &mut StepContext<'_>,
     ) -> Result<u64, JournalFull> {
         let scratch = &mut self.scratch;
         scratch.name(number);
-        let binds = scratch.encoded.binds(ruling.redact_binds, parts.bind);
+        let binds = scratch.encoded.binds(decision.redact_binds, parts.bind);
         let intent = IntentRef {
             statement: &scratch.id,
             session: &self.encoded,
-            profile: &ruling.profile,
+            profile: &decision.profile,
             protocol: parts.protocol,
             effect: parts.effect,
-            decided: ruling.decided(),
-            epoch: ruling.decision.epoch,
-            text: &ruling.text,
+            decided: decision.decided(),
+            epoch: decision.policy.epoch,
+            text: &decision.text,
             approval: parts.approval,
             binds,
-            inputs: ruling.inputs.as_deref(),
+            inputs: decision.inputs.as_deref(),
         };
         cx.journal.intent(cx.now, &intent)
     }

@@ -17,7 +17,7 @@ use crate::wire::write::DiagnosticMessage;
 pub(crate) struct RunningStatement {
     pub(crate) number: u64,
     pub(crate) started: Timestamp,
-    pub(crate) ruling: Arc<StatementDecision>,
+    pub(crate) decision: Arc<StatementDecision>,
     pub(crate) rows: u64,
     /// The row limit of its Execute, or 0 for no limit.
     pub(crate) row_limit: u32,
@@ -73,8 +73,8 @@ impl<G: Gate> Session<G> {
             cx.journal.outcome(cx.now, &outcome);
         }
         if !cancelled && sqlstate.is_none() {
-            self.note_deallocated(&run.ruling.facts);
-            cx.out.effects.extend(run.ruling.stops.map(Effect::Stop));
+            self.note_deallocated(&run.decision.facts);
+            cx.out.effects.extend(run.decision.stops.map(Effect::Stop));
         }
         if self.usage.counting {
             self.charge(cx);

@@ -262,7 +262,12 @@ impl WordGate {
         facts
     }
 
-    fn ruling(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<StatementDecision> {
+    fn decision(
+        &self,
+        text: &[u8],
+        mut verdict: Verdict,
+        code: SqlState,
+    ) -> Arc<StatementDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let word = shown.split(' ').next().unwrap_or_default().to_owned();
         let facts = self.facts(&shown, &word);
@@ -272,7 +277,7 @@ impl WordGate {
         Arc::new(StatementDecision {
             text: text.into(),
             facts: Arc::new(facts),
-            decision: Arc::new(Decision {
+            policy: Arc::new(Decision {
                 verdict,
                 rules: vec![self.watched.rule.parse().expect("rule")],
                 epoch: Epoch(self.epoch),
@@ -337,19 +342,19 @@ impl Gate for WordGate {
     fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<StatementDecision> {
         let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
         let word = if self.refuses_all { "deny".to_owned() } else { word };
-        self.ruling(text, verdict(&word), sqlstate::REFUSED)
+        self.decision(text, verdict(&word), sqlstate::REFUSED)
     }
-    fn basis(&self, ruling: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
-        let epoch = u8::try_from(ruling.decision.epoch.0).expect("few epochs");
+    fn basis(&self, decision: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
+        let epoch = u8::try_from(decision.policy.epoch.0).expect("few epochs");
         self.basis.unwrap_or(BasisDigest([epoch; 32]))
     }
     fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
         self.approved.clone()
     }
-    fn footing(&self, _rulings: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
+    fn footing(&self, _decisions: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
         self.footing.clone()
     }
-    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
+    fn locks(&self, _decision: &StatementDecision) -> Option<Vec<String>> {
         self.locks.clone()
     }
     fn rule_execute(
@@ -358,13 +363,13 @@ impl Gate for WordGate {
         prepared: &[Option<Arc<StatementDecision>>],
         _now: Timestamp,
     ) -> Arc<StatementDecision> {
-        let word = |ruling: &Option<Arc<StatementDecision>>| {
-            let text = ruling.as_ref().map(|r| String::from_utf8_lossy(&r.text).into_owned());
+        let word = |decision: &Option<Arc<StatementDecision>>| {
+            let text = decision.as_ref().map(|r| String::from_utf8_lossy(&r.text).into_owned());
             text.as_deref().and_then(|t| t.split(' ').next_back()).unwrap_or("deny").to_owned()
         };
         let words: Vec<String> = prepared.iter().map(word).collect();
         let worst = ["deny", "hold"].into_iter().find(|w| words.iter().any(|word| word == w));
-        self.ruling(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
+        self.decision(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
     }
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         let word = ["unknown", "call", "deny", "hold", "mask", "screened"].get(oid as usize)?;
@@ -372,7 +377,7 @@ impl Gate for WordGate {
     }
     fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
         let denial = Denial { reason: what.into(), next_step: next_step.into() };
-        self.ruling(b"", Verdict::Deny(denial), code)
+        self.decision(b"", Verdict::Deny(denial), code)
     }
     fn hides_rows(&self, _schema: &str, relation: &str) -> bool {
         relation == "masked"
@@ -396,8 +401,8 @@ impl Gate for WordGate {
             _ => Ok(()),
         }
     }
-    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
-        ruling.text.starts_with(b"expect") && ruling.expected.is_none()
+    fn wants_estimate(&self, decision: &StatementDecision) -> bool {
+        decision.text.starts_with(b"expect") && decision.expected.is_none()
     }
     fn rule_expecting(
         &mut self,
@@ -406,10 +411,10 @@ impl Gate for WordGate {
         _now: Timestamp,
     ) -> Arc<StatementDecision> {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
-        let mut ruling = Arc::into_inner(self.ruling(text, verdict(word), sqlstate::REFUSED))
+        let mut decision = Arc::into_inner(self.decision(text, verdict(word), sqlstate::REFUSED))
             .expect("just made");
-        ruling.expected = Some(rows);
-        Arc::new(ruling)
+        decision.expected = Some(rows);
+        Arc::new(decision)
     }
     fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
         self.hidden_in_messages.clone()

@@ -309,13 +309,13 @@ pub(super) struct DecisionScope {
     pub(super) hidden: OnceLock<BTreeSet<usize>>,
     /// The values to redact from messages sent by code in the database.
     pub(super) hidden_in_messages: OnceLock<Option<Arc<RedactionRules>>>,
-    rulings: Mutex<DecisionCache>,
+    decisions: Mutex<DecisionCache>,
 }
 
 /// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
 const SEEN_TEXTS: usize = 4_096;
 /// The overhead of a `StatementDecision` apart from its SQL, record and facts, in bytes.
-const RULING_BYTES: usize = 1_024;
+const DECISION_BYTES: usize = 1_024;
 
 struct DecisionCache {
     /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
@@ -339,12 +339,12 @@ struct KnownFactsIndex {
     room: CacheBudget,
 }
 
-/// The ruling on another statement with the same facts, and this statement's qualified SQL.
+/// The decision on another statement with the same facts, and this statement's qualified SQL.
 type TextDecision = (Arc<StatementDecision>, Option<Box<[u8]>>);
 
-/// The ruling on one statement, and how to apply it to the others of its shape.
+/// The decision on one statement, and how to apply it to the others of its shape.
 struct ShapeDecision {
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     template: ShapeTemplate,
 }
 
@@ -354,18 +354,18 @@ impl KnownFactsIndex {
         Self { texts: HashMap::default(), shapes: HashMap::default(), room }
     }
 
-    fn insert(&mut self, ruling: &StatementDecision, base: &Arc<StatementDecision>) {
-        let bytes = ruling.text.len() + ruling.changed_sql().map_or(0, <[u8]>::len);
+    fn insert(&mut self, decision: &StatementDecision, base: &Arc<StatementDecision>) {
+        let bytes = decision.text.len() + decision.changed_sql().map_or(0, <[u8]>::len);
         self.make_room(bytes);
-        let entry = (Arc::clone(base), ruling.qualified.clone());
-        if self.texts.insert(ruling.text.clone(), entry).is_none() {
+        let entry = (Arc::clone(base), decision.qualified.clone());
+        if self.texts.insert(decision.text.clone(), entry).is_none() {
             self.count(bytes);
         }
     }
 
     fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<ShapeDecision>>) {
-        // The template is about as large as the ruling that it keeps alive.
-        let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.ruling));
+        // The template is about as large as the decision that it keeps alive.
+        let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.decision));
         self.make_room(bytes);
         if self.shapes.insert(shape.into(), base).is_none() {
             self.count(bytes);
@@ -411,8 +411,8 @@ impl DecisionCache {
         self.seen.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
-    fn make_room(&mut self, ruling: &StatementDecision) {
-        let size = size_of(ruling);
+    fn make_room(&mut self, decision: &StatementDecision) {
+        let size = size_of(decision);
         if !self.room.has(size) {
             // The index would keep the evicted decisions alive.
             self.noted.clear();
@@ -423,23 +423,23 @@ impl DecisionCache {
         self.room.take(size);
     }
 
-    fn keep(&mut self, ruling: &Arc<StatementDecision>) {
-        self.make_room(ruling);
-        self.by_text.insert(ruling.text.clone(), Arc::clone(ruling));
+    fn keep(&mut self, decision: &Arc<StatementDecision>) {
+        self.make_room(decision);
+        self.by_text.insert(decision.text.clone(), Arc::clone(decision));
     }
 }
 
 /// Estimates the memory that a `StatementDecision` uses, in bytes.
-fn size_of(ruling: &StatementDecision) -> usize {
-    let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
-    let sent = ruling.changed_sql().map_or(0, <[u8]>::len);
-    3 * ruling.text.len() + sent + ruling.profile.len_bytes() + inputs + RULING_BYTES
+fn size_of(decision: &StatementDecision) -> usize {
+    let inputs = decision.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
+    let sent = decision.changed_sql().map_or(0, <[u8]>::len);
+    3 * decision.text.len() + sent + decision.profile.len_bytes() + inputs + DECISION_BYTES
 }
 
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
-        let rulings = Mutex::new(DecisionCache::new(of_all));
-        Self { masks, hidden: OnceLock::new(), hidden_in_messages: OnceLock::new(), rulings }
+        let decisions = Mutex::new(DecisionCache::new(of_all));
+        Self { masks, hidden: OnceLock::new(), hidden_in_messages: OnceLock::new(), decisions }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {
@@ -448,19 +448,19 @@ impl DecisionScope {
 
     /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
     pub(super) fn known(&self, text: &[u8]) -> Option<Arc<StatementDecision>> {
-        let rulings = lock(&self.rulings);
-        if let Some(ruling) = rulings.by_text.get(text) {
-            return Some(Arc::clone(ruling));
+        let decisions = lock(&self.decisions);
+        if let Some(decision) = decisions.by_text.get(text) {
+            return Some(Arc::clone(decision));
         }
-        let (base, sent) = rulings.noted.texts.get(text)?.clone();
-        drop(rulings);
-        let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?, sent)?);
-        let mut rulings = lock(&self.rulings);
+        let (base, sent) = decisions.noted.texts.get(text)?.clone();
+        drop(decisions);
+        let decision = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?, sent)?);
+        let mut decisions = lock(&self.decisions);
         // Keep half of the cache free for more frequent statements.
-        if rulings.room.has(size_of(&ruling) + CACHE_BYTES_MAX / 2) {
-            rulings.keep(&ruling);
+        if decisions.room.has(size_of(&decision) + CACHE_BYTES_MAX / 2) {
+            decisions.keep(&decision);
         }
-        Some(ruling)
+        Some(decision)
     }
 
     /// Derives a decision from a cached statement of the same shape, if the shape has a template.
@@ -469,74 +469,74 @@ impl DecisionScope {
         shape: &StatementShape,
         text: &[u8],
     ) -> Option<Arc<StatementDecision>> {
-        let mut rulings = lock(&self.rulings);
-        let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
-        let again = rulings.seen(text);
-        drop(rulings);
+        let mut decisions = lock(&self.decisions);
+        let base = decisions.noted.shapes.get(shape.as_bytes())?.clone()?;
+        let again = decisions.seen(text);
+        drop(decisions);
         // A secret in a string literal changes what the record may contain.
-        if shape.has_strings() && !base.ruling.redact_binds && secrets::may_hold_one(text) {
+        if shape.has_strings() && !base.decision.redact_binds && secrets::may_hold_one(text) {
             return None;
         }
         let text = std::str::from_utf8(text).ok()?;
         let sent = base.template.apply(shape, text)?.map(super::evaluation::sql_bytes);
-        let ruling = Arc::new(base.ruling.for_other_literals(text, sent)?);
+        let decision = Arc::new(base.decision.for_other_literals(text, sent)?);
         if again {
-            lock(&self.rulings).keep(&ruling);
+            lock(&self.decisions).keep(&decision);
         }
-        Some(ruling)
+        Some(decision)
     }
 
-    /// Caches `ruling` for all statements of its shape, the second time that the shape is seen.
+    /// Caches `decision` for all statements of its shape, the second time that the shape is seen.
     pub(super) fn note_shape(
         &self,
         shape: &StatementShape,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         template: impl FnOnce() -> Option<ShapeTemplate>,
     ) {
         let key = shape.as_bytes();
-        let mut rulings = lock(&self.rulings);
-        if rulings.noted.shapes.contains_key(key) || !rulings.seen(key) {
+        let mut decisions = lock(&self.decisions);
+        if decisions.noted.shapes.contains_key(key) || !decisions.seen(key) {
             return;
         }
-        drop(rulings);
+        drop(decisions);
         let shaped =
-            template().map(|template| ShapeDecision { ruling: Arc::clone(ruling), template });
-        lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
+            template().map(|template| ShapeDecision { decision: Arc::clone(decision), template });
+        lock(&self.decisions).noted.insert_shape(key, shaped.map(Arc::new));
     }
 
-    /// Records that the statement of `ruling` has the same facts as that of `base`.
-    pub(super) fn note(&self, ruling: &StatementDecision, base: &Arc<StatementDecision>) {
-        if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
-            lock(&self.rulings).noted.insert(ruling, base);
+    /// Records that the statement of `decision` has the same facts as that of `base`.
+    pub(super) fn note(&self, decision: &StatementDecision, base: &Arc<StatementDecision>) {
+        if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
+            lock(&self.decisions).noted.insert(decision, base);
         }
     }
 
     /// Returns the cached decision for exactly these facts.
     pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
-        lock(&self.rulings).by_facts.get(facts).cloned()
+        lock(&self.decisions).by_facts.get(facts).cloned()
     }
 
     /// Caches a decision under its exact SQL only.
-    pub(super) fn remember_text(&self, ruling: &Arc<StatementDecision>) {
-        if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
-            lock(&self.rulings).keep(ruling);
+    pub(super) fn remember_text(&self, decision: &Arc<StatementDecision>) {
+        if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
+            lock(&self.decisions).keep(decision);
         }
     }
 
     /// Caches a decision under its facts immediately, and under its SQL the second time that the
     /// SQL is seen.
-    pub(super) fn remember(&self, ruling: &Arc<StatementDecision>) {
-        if ruling.text.len() > CACHED_TEXT_BYTES_MAX {
+    pub(super) fn remember(&self, decision: &Arc<StatementDecision>) {
+        if decision.text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }
-        let mut rulings = lock(&self.rulings);
+        let mut decisions = lock(&self.decisions);
         // A different estimate can change the decision for the same facts.
-        if ruling.expected.is_none() && !rulings.by_facts.contains_key(&ruling.facts) {
-            rulings.make_room(ruling);
-            rulings.by_facts.insert(Arc::clone(&ruling.facts), Arc::clone(ruling));
+        if decision.expected.is_none() && !decisions.by_facts.contains_key(&decision.facts) {
+            decisions.make_room(decision);
+            decisions.by_facts.insert(Arc::clone(&decision.facts), Arc::clone(decision));
         }
-        if rulings.seen(&ruling.text) {
-            rulings.keep(ruling);
+        if decisions.seen(&decision.text) {
+            decisions.keep(decision);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::policy_gate::cache_budget::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
 const TEXTS: usize = 2_000;
 const TEXT_BYTES: usize = 32 * 1024;
 
-fn ruling(text: &str) -> Arc<StatementDecision> {
+fn decision(text: &str) -> Arc<StatementDecision> {
     let profile = StatementProfile {
         text: TextValue::Clear(text.to_owned()),
         kinds: vec![],
@@ -34,7 +34,7 @@ fn ruling(text: &str) -> Arc<StatementDecision> {
     Arc::new(StatementDecision {
         text: text.as_bytes().into(),
         facts: Arc::new(facts),
-        decision: Arc::new(Decision {
+        policy: Arc::new(Decision {
             verdict: Verdict::Allow,
             rules: vec![],
             epoch: Epoch(1),
@@ -68,18 +68,18 @@ fn what_is_remembered_of_ever_new_texts_is_bounded() {
     let (mut most, mut most_noted) = (0, 0);
     for number in 0..TEXTS {
         let text = format!("{number:0>TEXT_BYTES$}");
-        let ruling = ruling(&text);
-        scope.remember(&ruling);
-        scope.remember_text(&ruling);
-        scope.note(&self::ruling(&format!("{text} again")), &ruling);
+        let decision = decision(&text);
+        scope.remember(&decision);
+        scope.remember_text(&decision);
+        scope.note(&self::decision(&format!("{text} again")), &decision);
         assert!(scope.known(text.as_bytes()).is_some(), "control: the newest is there");
-        let rulings = lock(&scope.rulings);
-        let kept = rulings.by_text.values().chain(rulings.by_facts.values());
-        let bytes: usize = kept.map(|ruling| size_of(ruling)).sum();
-        let noted: usize = rulings.noted.texts.keys().map(|text| text.len()).sum();
+        let decisions = lock(&scope.decisions);
+        let kept = decisions.by_text.values().chain(decisions.by_facts.values());
+        let bytes: usize = kept.map(|decision| size_of(decision)).sum();
+        let noted: usize = decisions.noted.texts.keys().map(|text| text.len()).sum();
         (most, most_noted) = (most.max(bytes), most_noted.max(noted));
     }
-    assert!((CACHE_BYTES_MAX / 2..=CACHE_BYTES_MAX).contains(&most), "{most} bytes of rulings");
+    assert!((CACHE_BYTES_MAX / 2..=CACHE_BYTES_MAX).contains(&most), "{most} bytes of decisions");
     assert!((1..=NOTED_BYTES_MAX).contains(&most_noted), "{most_noted} bytes of texts");
     drop(scope);
     assert_eq!(of_all.load(Ordering::Relaxed), 0, "what is gone is not counted");
@@ -89,11 +89,11 @@ fn what_is_remembered_of_ever_new_texts_is_bounded() {
 fn what_is_too_long_is_not_remembered() {
     let scope = DecisionScope::unshared(Ok(Arc::default()));
     let text = "x".repeat(CACHED_TEXT_BYTES_MAX + 1);
-    let ruling = ruling(&text);
-    scope.remember(&ruling);
-    scope.remember_text(&ruling);
-    scope.note(&ruling, &ruling);
-    assert!(scope.known(text.as_bytes()).is_none() && scope.of_facts(&ruling.facts).is_none());
+    let decision = decision(&text);
+    scope.remember(&decision);
+    scope.remember_text(&decision);
+    scope.note(&decision, &decision);
+    assert!(scope.known(text.as_bytes()).is_none() && scope.of_facts(&decision.facts).is_none());
 }
 
 #[test]
@@ -105,9 +105,9 @@ fn what_many_scopes_remember_together_is_bounded() {
     // Fill every cache. Without the shared limit, they would use twice that limit.
     for scope in &scopes {
         for number in 0..CACHE_BYTES_MAX / (3 * TEXT_BYTES) {
-            let ruling = ruling(&format!("{number:0>TEXT_BYTES$}"));
-            scope.remember_text(&ruling);
-            assert!(scope.known(&ruling.text).is_some(), "control: the newest is there");
+            let decision = decision(&format!("{number:0>TEXT_BYTES$}"));
+            scope.remember_text(&decision);
+            assert!(scope.known(&decision.text).is_some(), "control: the newest is there");
         }
         most = most.max(of_all.load(Ordering::Relaxed));
     }

@@ -56,20 +56,22 @@ pub(crate) struct ApprovalBasis {
 
 impl<G: Gate> Session<G> {
     /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
-    pub(crate) fn executed_texts(&self, ruling: &StatementDecision) -> Vec<&[u8]> {
+    pub(crate) fn executed_texts(&self, decision: &StatementDecision) -> Vec<&[u8]> {
         let mut texts: Vec<&[u8]> = Vec::new();
-        for name in &ruling.facts.executes {
+        for name in &decision.facts.executes {
             let name = name.as_bytes();
             let by_sql = self.prepared.by_sql.get(name).into_iter().flatten();
             texts.extend(by_sql.map(|prepared| &*prepared.text));
-            texts.extend(self.prepared.statements.get(name).map(|prepared| &*prepared.ruling.text));
+            texts.extend(
+                self.prepared.statements.get(name).map(|prepared| &*prepared.decision.text),
+            );
         }
         texts
     }
 
     /// Returns the current basis of a held statement.
-    pub(crate) fn asked_on(&self, ruling: &StatementDecision) -> ApprovalBasis {
-        let basis = self.gate.basis(ruling, &self.executed_texts(ruling));
+    pub(crate) fn asked_on(&self, decision: &StatementDecision) -> ApprovalBasis {
+        let basis = self.gate.basis(decision, &self.executed_texts(decision));
         ApprovalBasis { basis, stamp: self.gate.stamp() }
     }
 
@@ -78,12 +80,12 @@ impl<G: Gate> Session<G> {
     pub(crate) fn still_stands(
         &self,
         asked_on: &mut ApprovalBasis,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
     ) -> bool {
         if asked_on.stamp == self.gate.stamp() {
             return true;
         }
-        let now = self.asked_on(ruling);
+        let now = self.asked_on(decision);
         let stands = now.basis == asked_on.basis;
         if stands {
             *asked_on = now;
@@ -96,18 +98,18 @@ impl<G: Gate> Session<G> {
     pub(crate) fn sealed(
         &mut self,
         seal: &mut RecheckState,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
         match std::mem::take(seal) {
             RecheckState::Open => {
-                let Some(texts) = self.gate.locks(ruling) else { return Some(Ok(())) };
+                let Some(texts) = self.gate.locks(decision) else { return Some(Ok(())) };
                 // A query or DML statement in a portal holds its locks once its Bind is answered.
                 if !self.replies.drained(cx) {
                     return None;
                 }
-                let planned = protocol == ProtocolKind::Execute && is_planned(&ruling.facts);
+                let planned = protocol == ProtocolKind::Execute && is_planned(&decision.facts);
                 if !planned && self.lock(&texts, cx) {
                     *seal = RecheckState::Locking;
                 } else {
@@ -150,13 +152,13 @@ impl<G: Gate> Session<G> {
     /// that it cannot be rolled back afterwards.
     pub(crate) fn seal_for(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        if !(ends_transactions(&ruling.facts) && self.may_be_undone(&ruling.facts)) {
+        if !(ends_transactions(&decision.facts) && self.may_be_undone(&decision.facts)) {
             return LimitCheck::Kept;
         }
-        if ruling.facts.rows.copies == ValueRetention::KeptBehindEnd {
+        if decision.facts.rows.copies == ValueRetention::KeptBehindEnd {
             return LimitCheck::Refused(self.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string ends a transaction and then stores data that it reads",
@@ -165,7 +167,7 @@ impl<G: Gate> Session<G> {
         }
         let looked = self.freshness.looked.get_or_insert_default();
         let mut seal = std::mem::take(&mut looked.seal);
-        let sealed = self.sealed(&mut seal, ruling, ProtocolKind::Simple, cx);
+        let sealed = self.sealed(&mut seal, decision, ProtocolKind::Simple, cx);
         self.freshness.looked.get_or_insert_default().seal = seal;
         match sealed {
             None => LimitCheck::Wait,

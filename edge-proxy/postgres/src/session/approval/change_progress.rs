@@ -84,7 +84,7 @@ impl ChangeProgress {
         now: &DependencyDigests,
         committed: bool,
     ) {
-        let (was_held, ran) = (matches!(ran.decision.verdict, Verdict::Hold(_)), &ran.facts);
+        let (was_held, ran) = (matches!(ran.policy.verdict, Verdict::Hold(_)), &ran.facts);
         let last =
             |name: &str| name.rsplit('.').next().unwrap_or(name).trim_matches('"').to_owned();
         let defined: BTreeSet<String> = ran.defines.iter().map(|name| last(name)).collect();

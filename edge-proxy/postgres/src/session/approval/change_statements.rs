@@ -66,13 +66,13 @@ fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
 /// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
 /// or a cursor by name.
 pub(in crate::session) fn digests(
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
 ) -> Option<Vec<[u8; 32]>> {
-    if !ruling.facts.executes.is_empty() || !ruling.facts.cursors.is_empty() {
+    if !decision.facts.executes.is_empty() || !decision.facts.cursors.is_empty() {
         return None;
     }
-    let found = writ_sql::written(std::str::from_utf8(&ruling.text).ok()?).ok()?;
+    let found = writ_sql::written(std::str::from_utf8(&decision.text).ok()?).ok()?;
     let (types, values) = values(bind);
     let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())
@@ -82,10 +82,10 @@ pub(in crate::session) fn digests(
 pub(super) fn fits_settings<G: Gate>(
     session: &Session<G>,
     progress: &ChangeProgress,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) -> bool {
     let settings = &session.apart.changes.otherwise;
-    settings.keep_meaning(ruling, None, || session.gate.may_use_time(ruling))
+    settings.keep_meaning(decision, None, || session.gate.may_use_time(decision))
         || settings.digest().is_some_and(|it| progress.lists(&it))
 }
 
@@ -97,12 +97,12 @@ pub(super) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
 /// that changes nothing may come anywhere in it.
 pub(in crate::session) fn belongs_to_change<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) -> bool {
     if !session.follow_changes() {
         return false;
     }
-    let Some(statements) = digests(ruling, None) else { return false };
+    let Some(statements) = digests(decision, None) else { return false };
     // Otherwise another session has run the change.
     let is_own = |one: &&ChangeProgress| {
         one.change.used.last().is_none_or(|last| (*last as usize) < one.now.next)
@@ -114,13 +114,13 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
         .iter()
         .filter(runs_on_main_login)
         .filter(is_own)
-        .filter(|one| fits_settings(session, one, ruling));
-    if !has_place(&ruling.facts) {
+        .filter(|one| fits_settings(session, one, decision));
+    if !has_place(&decision.facts) {
         return changes.any(|one| statements.iter().all(|it| one.lists(it)));
     }
     changes.any(|one| {
         one.place_of(&statements).is_some()
-            && one.stands_on(&session.gate.footing(&[ruling], CatalogView::Here))
+            && one.stands_on(&session.gate.footing(&[decision], CatalogView::Here))
     })
 }
 

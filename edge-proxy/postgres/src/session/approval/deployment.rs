@@ -31,10 +31,10 @@ impl DataCheck {
 /// the check is pending.
 pub(in crate::session) fn allowed_if_empty<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     cx: &mut StepContext<'_>,
 ) -> Option<Option<StatementDecision>> {
-    let Some(query) = session.gate.destroyed_data(ruling).map(|it| it.data_query()) else {
+    let Some(query) = session.gate.destroyed_data(decision).map(|it| it.data_query()) else {
         return Some(None);
     };
     if session.freshness.probe.is_some() || !session.replies.drained(cx) {
@@ -46,7 +46,7 @@ pub(in crate::session) fn allowed_if_empty<G: Gate>(
     let check = std::mem::take(&mut session.apart.changes.data_check);
     if let Some(is_empty) = check.is_empty.filter(|_| check.query == query) {
         let rule = APPROVED_RULE.parse().ok().filter(|_| is_empty);
-        return Some(rule.and_then(|rule| ruling.overridden(rule, Verdict::Allow)));
+        return Some(rule.and_then(|rule| decision.overridden(rule, Verdict::Allow)));
     }
     probe::ask_for_data(session, &query, cx);
     session.apart.changes.data_check.query = query;
@@ -54,8 +54,8 @@ pub(in crate::session) fn allowed_if_empty<G: Gate>(
 }
 
 /// Returns the end of a hint for DDL that did not run, which a migration tool may have sent.
-pub(super) fn suggestion(ruling: &StatementDecision) -> &'static str {
-    if ruling.facts.has_permanent_ddl() {
+pub(super) fn suggestion(decision: &StatementDecision) -> &'static str {
+    if decision.facts.has_permanent_ddl() {
         "; a migration tool needs only one approval under `writ migrate`"
     } else {
         ""
@@ -63,7 +63,7 @@ pub(super) fn suggestion(ruling: &StatementDecision) -> &'static str {
 }
 
 /// Returns the hint for a statement that a deployment's guard held in vain.
-pub(in crate::session) fn next_step(ruling: &StatementDecision) -> Option<String> {
-    let Verdict::Hold(terms) = &ruling.decision.verdict else { return None };
-    writ_policy::session::deployment::is_deployment_decision(&ruling.decision).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
+pub(in crate::session) fn next_step(decision: &StatementDecision) -> Option<String> {
+    let Verdict::Hold(terms) = &decision.policy.verdict else { return None };
+    writ_policy::session::deployment::is_deployment_decision(&decision.policy).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
 }

@@ -51,7 +51,7 @@ impl<G: Gate> Session<G> {
 /// The flag beside the digest is [`DryRunRequest::is_recheck`].
 pub(super) fn advance<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
     purpose: (JointDigest, bool),
     cx: &mut StepContext<'_>,
@@ -67,7 +67,7 @@ pub(super) fn advance<G: Gate>(
             DryRunStep::Refreshing
         }
         Some(DryRunStep::Refreshing) if !session.freshness.stale.awaiting_database => {
-            match record(session, ruling, bind, purpose, cx) {
+            match record(session, decision, bind, purpose, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
@@ -92,21 +92,21 @@ fn has_open_transaction<G: Gate>(session: &Session<G>) -> bool {
 
 fn record<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
     (digest, is_recheck): (JointDigest, bool),
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
-    let obstacles = session.gate.check_dry_run(ruling)?;
+    let obstacles = session.gate.check_dry_run(decision)?;
     let (number, values) = (session.recorder.next_number(), bind.unwrap_or_default());
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
     let parts = IntentParts { protocol, effect: StatementEffect::DryRun, approval: None, bind };
-    let seq = session.recorder.write_intent(number, ruling, &parts, cx);
+    let seq = session.recorder.write_intent(number, decision, &parts, cx);
     let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
     cx.out.effects.push(Effect::Sync(seq));
     let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
     let request = DryRunRequest {
-        sql: String::from_utf8_lossy(ruling.sent()).into_owned(),
+        sql: String::from_utf8_lossy(decision.sent()).into_owned(),
         bind: values.tail.to_vec(),
         types: (0..count).map(|index| values.type_at(index)).collect(),
         names: std::sync::Arc::clone(session.gate.names()),

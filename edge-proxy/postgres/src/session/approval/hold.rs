@@ -58,7 +58,7 @@ impl From<&ApprovalPurpose> for HoldKind {
 pub(crate) struct HeldStatement {
     pub(crate) id: Option<ApprovalId>,
     pub(crate) number: u64,
-    pub(in crate::session) ruling: Arc<StatementDecision>,
+    pub(in crate::session) decision: Arc<StatementDecision>,
     pub(in crate::session) asked: HoldKind,
     pub(in crate::session) stage: HoldStage,
     /// The number of times that the basis changed while the statement was held.
@@ -74,7 +74,7 @@ pub(crate) struct HeldStatement {
 impl HeldStatement {
     pub(super) fn new(
         number: u64,
-        ruling: Arc<StatementDecision>,
+        decision: Arc<StatementDecision>,
         asked: HoldKind,
         asked_on: ApprovalBasis,
     ) -> Self {
@@ -82,7 +82,7 @@ impl HeldStatement {
         Self {
             id: None,
             number,
-            ruling,
+            decision,
             asked,
             stage,
             asked_again: 0,
@@ -105,7 +105,7 @@ impl HeldStatement {
     pub(in crate::session) fn explain_unused_template(&self, charset: Charset, out: &mut Outbox) {
         if let (Some(template), HoldStage::Ended(reason)) = (self.template(), &self.stage) {
             let message = format!("template {} does not apply: {reason}", template.terms.name);
-            notice(&self.ruling, None, message, String::new()).put_in(
+            notice(&self.decision, None, message, String::new()).put_in(
                 charset,
                 b'N',
                 &mut out.to_client,
@@ -130,8 +130,8 @@ impl HeldStatement {
                 self.stage = HoldStage::Left;
             }
             (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
-                if let Verdict::Hold(terms) = &self.ruling.decision.verdict {
-                    let notice = waiting(&self.ruling, terms, &id, expires.0 / 1_000);
+                if let Verdict::Hold(terms) = &self.decision.policy.verdict {
+                    let notice = waiting(&self.decision, terms, &id, expires.0 / 1_000);
                     notice.put_in(charset, b'N', &mut out.to_client);
                 }
                 self.id = Some(id);
@@ -147,8 +147,8 @@ impl HeldStatement {
     }
 
     /// Returns the decision on the held statement.
-    pub(crate) fn ruling(&self) -> &StatementDecision {
-        &self.ruling
+    pub(crate) fn decision(&self) -> &StatementDecision {
+        &self.decision
     }
 
     /// Returns true if the statement is waiting for votes.
@@ -165,12 +165,12 @@ impl HeldStatement {
     }
 
     /// Returns the error for the client if the statement does not run.
-    pub(in crate::session) fn last_words(&self, ruling: &StatementDecision) -> DiagnosticMessage {
+    pub(in crate::session) fn last_words(&self, decision: &StatementDecision) -> DiagnosticMessage {
         match (&self.stage, &self.id, self.asked) {
-            (HoldStage::Ended(reason), id, _) => approval_ended(ruling, id.as_ref(), reason),
-            (_, Some(id), HoldKind::Change) => pre_approval::asked(ruling, id),
-            (_, Some(id), _) => pre_approval::run_later(ruling, id),
-            (_, None, _) => approval_ended(ruling, None, CHANGED),
+            (HoldStage::Ended(reason), id, _) => approval_ended(decision, id.as_ref(), reason),
+            (_, Some(id), HoldKind::Change) => pre_approval::asked(decision, id),
+            (_, Some(id), _) => pre_approval::run_later(decision, id),
+            (_, None, _) => approval_ended(decision, None, CHANGED),
         }
     }
 
@@ -180,7 +180,7 @@ impl HeldStatement {
 }
 
 fn waiting(
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     terms: &HoldTerms,
     id: &ApprovalId,
     seconds: u64,
@@ -195,16 +195,16 @@ fn waiting(
         ),
     };
     let hint = format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)");
-    notice(ruling, Some(id), format!("waiting for {what}, for {seconds} s: {reason}"), hint)
+    notice(decision, Some(id), format!("waiting for {what}, for {seconds} s: {reason}"), hint)
 }
 
 pub(super) fn notice(
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     id: Option<&ApprovalId>,
     message: String,
     hint: String,
 ) -> DiagnosticMessage {
-    let detail = detail(ruling, id);
+    let detail = detail(decision, id);
     DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),
@@ -220,20 +220,20 @@ pub(in crate::session) const CHANGED: &str =
     "the statement's effect or its rules changed after approval was requested; run it again";
 
 pub(in crate::session) fn approval_ended(
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     id: Option<&ApprovalId>,
     reason: &str,
 ) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was not approved: {reason}"),
-        super::deployment::next_step(ruling).unwrap_or_else(|| {
+        super::deployment::next_step(decision).unwrap_or_else(|| {
             format!(
                 "nothing was changed; ask the approvers, then run it again{}",
-                super::deployment::suggestion(ruling)
+                super::deployment::suggestion(decision)
             )
         }),
     );
-    message.detail = detail(ruling, id);
+    message.detail = detail(decision, id);
     message
 }

@@ -184,19 +184,19 @@ impl<G: Gate> Session<G> {
     /// Returns the pre-approved change and position that cover a held statement, if any.
     fn place_in_change(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
     ) -> Option<(ApprovalId, Range<usize>)> {
         if !self.follow_changes() {
             return None;
         }
-        let statements = digests(ruling, bind)?;
-        let now = self.gate.footing(&[ruling], CatalogView::Here);
+        let statements = digests(decision, bind)?;
+        let now = self.gate.footing(&[decision], CatalogView::Here);
         self.apart.changes.begun.iter().find_map(|one| {
             let place = one
                 .place_of(&statements)
-                .filter(|_| one.stands_on(&now) && fits_settings(self, one, ruling))?;
-            let is_covered = one.was_held_so(&statements, &ruling.decision.rules);
+                .filter(|_| one.stands_on(&now) && fits_settings(self, one, decision))?;
+            let is_covered = one.was_held_so(&statements, &decision.policy.rules);
             is_covered.then(|| (one.change.id.clone(), place))
         })
     }
@@ -205,20 +205,20 @@ impl<G: Gate> Session<G> {
     /// shown to approvers.
     pub(crate) fn purpose(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
-        self.apart.changes.granted = self.place_in_change(ruling, bind);
+        self.apart.changes.granted = self.place_in_change(decision, bind);
         if let Some((change, places)) = &self.apart.changes.granted
             && let Ok(place) = u32::try_from(places.start)
         {
             let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
             return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
-        match template::covering(self, ruling, bind) {
+        match template::covering(self, decision, bind) {
             Some(template) => ApprovalPurpose::Template(template),
-            None => self.wait_or_leave(ruling, bind, shown),
+            None => self.wait_or_leave(decision, bind, shown),
         }
     }
 
@@ -226,13 +226,13 @@ impl<G: Gate> Session<G> {
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
     pub(crate) fn wait_or_leave(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
         let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
         // If the transaction has to run again on the main login, all of its statements need the approval.
-        let (whole, cannot_wait) = routing::transaction_to_approve(self, ruling);
+        let (whole, cannot_wait) = routing::transaction_to_approve(self, decision);
         // A deployment ends when its tool fails, so it could not run the transaction again.
         if self.gate.deployment().is_some()
             || (!cannot_wait && (!begun || !self.apart.changes.locks))
@@ -241,28 +241,29 @@ impl<G: Gate> Session<G> {
         }
         let on_main = whole.is_some();
         let defined = whole.unwrap_or_else(|| self.apart.changes.defined.clone());
-        let mut rulings: Vec<&StatementDecision> = defined.iter().map(|ruling| &**ruling).collect();
+        let mut decisions: Vec<&StatementDecision> =
+            defined.iter().map(|decision| &**decision).collect();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut before = String::new();
-        for ruling in &rulings {
-            let Some(found) = digests(ruling, None) else { return ApprovalPurpose::Waits };
-            if has_place(&ruling.facts) {
-                held.extend(held_with(&found, &ruling.decision));
+        for decision in &decisions {
+            let Some(found) = digests(decision, None) else { return ApprovalPurpose::Waits };
+            if has_place(&decision.facts) {
+                held.extend(held_with(&found, &decision.policy));
                 statements.extend(found);
-            } else if ruling.decision.verdict == Verdict::Allow {
+            } else if decision.policy.verdict == Verdict::Allow {
                 held.extend(found.iter().map(listed));
             }
-            let text = String::from_utf8_lossy(&ruling.text);
+            let text = String::from_utf8_lossy(&decision.text);
             before.push_str(text.trim_end_matches([';', ' ', '\n']));
             before.push_str(";\n");
         }
-        let Some(found) = digests(ruling, bind) else { return ApprovalPurpose::Waits };
-        held.extend(held_with(&found, &ruling.decision));
+        let Some(found) = digests(decision, bind) else { return ApprovalPurpose::Waits };
+        held.extend(held_with(&found, &decision.policy));
         statements.extend(found);
         held.extend(on_main.then(on_main_login));
         held.extend(self.apart.changes.otherwise.digest().as_ref().map(listed));
-        rulings.push(ruling);
-        let mut footing = self.gate.footing(&rulings, CatalogView::Everywhere);
+        decisions.push(decision);
+        let mut footing = self.gate.footing(&decisions, CatalogView::Everywhere);
         footing.things.extend(held);
         let footing = footing.digests();
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
@@ -276,22 +277,22 @@ impl<G: Gate> Session<G> {
     }
 
     /// Tracks a statement that is being forwarded.
-    pub(crate) fn note_change(&mut self, ruling: &Arc<StatementDecision>, now: Timestamp) {
-        let facts = &ruling.facts;
+    pub(crate) fn note_change(&mut self, decision: &Arc<StatementDecision>, now: Timestamp) {
+        let facts = &decision.facts;
         self.apart.changes.follows = true;
         self.apart.changes.has_run = true;
         if facts.session.contains(&SessionEffect::Undo) {
             self.apart.changes.note_undone();
         }
         self.apart.changes.locks = self.apart.changes.locks || stops_others(facts);
-        self.apart.changes.otherwise.note_text(facts, &ruling.text);
+        self.apart.changes.otherwise.note_text(facts, &decision.text);
         if !has_place(facts) {
             return;
         }
         let defines = facts.session.contains(&SessionEffect::Definitions);
-        let held = matches!(ruling.decision.verdict, Verdict::Hold(_));
+        let held = matches!(decision.policy.verdict, Verdict::Hold(_));
         if (defines || held) && self.apart.changes.defined.len() <= STATEMENTS_MAX {
-            self.apart.changes.defined.push(Arc::clone(ruling));
+            self.apart.changes.defined.push(Arc::clone(decision));
         }
         let granted = self.apart.changes.granted.take().filter(|_| held);
         let knows_changes = self.follow_changes();
@@ -300,13 +301,13 @@ impl<G: Gate> Session<G> {
             if early.len() >= EARLY_MAX {
                 early.pop_front();
             }
-            early.push_back((now, Arc::clone(ruling)));
+            early.push_back((now, Arc::clone(decision)));
         }
         if !knows_changes {
             return;
         }
-        let Some(statements) = digests(ruling, None) else { return };
-        let now = self.gate.footing(&[ruling], CatalogView::Here);
+        let Some(statements) = digests(decision, None) else { return };
+        let now = self.gate.footing(&[decision], CatalogView::Here);
         for one in &mut self.apart.changes.begun {
             let place = match &granted {
                 Some((change, place)) if *change == one.change.id => Some(place.clone()),
@@ -315,7 +316,7 @@ impl<G: Gate> Session<G> {
             one.has_ran = place.is_some();
             one.now.next = place.map_or(one.now.next, |place| place.end);
         }
-        self.apart.changes.ran = defines.then(|| Arc::clone(ruling));
+        self.apart.changes.ran = defines.then(|| Arc::clone(decision));
     }
 }
 
@@ -349,23 +350,23 @@ impl<G: Gate> Session<G> {
                 next,
             )
         })?;
-        let mut rulings: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
+        let mut decisions: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
         let mut terms: Option<HoldTerms> = None;
         let mut rules: Vec<String> = Vec::new();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut defines = false;
         for (number, one) in written.iter().enumerate() {
             let text = file.get(one.range.clone()).unwrap_or_default();
-            let ruling = self.gate.rule(text.as_bytes(), now);
-            let decision = match (&ruling.decision.verdict, defines) {
-                (Verdict::Deny(_), true) => self.gate.once_defined(&ruling),
-                _ => Decision::clone(&ruling.decision),
+            let decision = self.gate.rule(text.as_bytes(), now);
+            let policy = match (&decision.policy.verdict, defines) {
+                (Verdict::Deny(_), true) => self.gate.once_defined(&decision),
+                _ => Decision::clone(&decision.policy),
             };
-            match &decision.verdict {
+            match &policy.verdict {
                 Verdict::Allow => {}
                 Verdict::Hold(of_one) => {
                     add_terms(&mut terms, of_one.clone());
-                    rules.extend(decision.rules.iter().map(ToString::to_string));
+                    rules.extend(policy.rules.iter().map(ToString::to_string));
                 }
                 Verdict::Deny(denial) => {
                     let what = format!(
@@ -376,35 +377,35 @@ impl<G: Gate> Session<G> {
                     return Err(refused(what, &denial.next_step));
                 }
             }
-            if let Some((why, next)) = self.why_not_ahead(&ruling) {
+            if let Some((why, next)) = self.why_not_ahead(&decision) {
                 return Err(refused(format!("statement {} of the change {why}", number + 1), next));
             }
-            defines |= ruling.facts.session.contains(&SessionEffect::Definitions);
+            defines |= decision.facts.session.contains(&SessionEffect::Definitions);
             let digest = statement(&one.words, &[], &[]);
-            held.extend(held_with(&[digest], &decision));
-            if changes_rows(&ruling.facts) {
+            held.extend(held_with(&[digest], &policy));
+            if changes_rows(&decision.facts) {
                 // A tool may send the whole transaction as one query string, whose rows cannot be counted.
                 let framed = self.gate.rule(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
                 held.extend(held_with(&[digest], &self.gate.once_defined(&framed)));
             }
-            match has_place(&ruling.facts) {
+            match has_place(&decision.facts) {
                 true => statements.push(digest),
                 // A listed statement may run any number of times.
-                false if decision.verdict != Verdict::Allow => {}
+                false if policy.verdict != Verdict::Allow => {}
                 false => held.push(listed(&digest)),
             }
-            rulings.push(ruling);
+            decisions.push(decision);
         }
         let Some(terms) = terms else {
             let what = "nothing in the change needs an approval".to_owned();
             return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
         };
-        self.whole_change(file, (statements, held), &rulings, terms, rules)
+        self.whole_change(file, (statements, held), &decisions, terms, rules)
     }
 
     /// Returns the reason and a hint if a statement cannot be pre-approved.
-    fn why_not_ahead(&self, ruling: &StatementDecision) -> Option<(&'static str, &'static str)> {
-        let facts = &ruling.facts;
+    fn why_not_ahead(&self, decision: &StatementDecision) -> Option<(&'static str, &'static str)> {
+        let facts = &decision.facts;
         let changes = has_place(facts);
         // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
         // can be pre-approved.
@@ -460,11 +461,11 @@ impl<G: Gate> Session<G> {
         &self,
         file: &str,
         (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
-        rulings: &[Arc<StatementDecision>],
+        decisions: &[Arc<StatementDecision>],
         terms: HoldTerms,
         rules: Vec<String>,
     ) -> Result<ChangeSubmission, DiagnosticMessage> {
-        let all: Vec<&StatementDecision> = rulings.iter().map(|ruling| &**ruling).collect();
+        let all: Vec<&StatementDecision> = decisions.iter().map(|decision| &**decision).collect();
         let mut footing = self.gate.footing(&all, CatalogView::Everywhere);
         footing
             .things
@@ -512,14 +513,14 @@ impl<G: Gate> Session<G> {
 }
 
 /// Returns true if a statement stores masked values, or uses them to select the rows to change.
-pub(crate) fn works_on_masks(ruling: &StatementDecision) -> bool {
+pub(crate) fn works_on_masks(decision: &StatementDecision) -> bool {
     use StatementKind as K;
     let stores =
         |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
-    ruling.reads_masks()
-        && !ruling.facts.reads.is_empty()
-        && ruling.written_back.is_empty()
-        && ruling.facts.kinds.iter().any(stores)
+    decision.reads_masks()
+        && !decision.facts.reads.is_empty()
+        && decision.written_back.is_empty()
+        && decision.facts.kinds.iter().any(stores)
 }
 
 /// Merges the terms of several statements into those of one request.
@@ -531,26 +532,26 @@ fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
 }
 
 /// Returns the error for a statement that needs approval but could not be held.
-pub(crate) fn run_later(ruling: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+pub(crate) fn run_later(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
         format!(
             "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}{}",
-            super::deployment::suggestion(ruling)
+            super::deployment::suggestion(decision)
         ),
     );
-    message.detail = detail(ruling, Some(id));
+    message.detail = detail(decision, Some(id));
     message
 }
 
 /// Returns the response to a pre-approval request.
-pub(crate) fn asked(ruling: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+pub(crate) fn asked(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         format!("approval {id} was requested; nothing has run yet"),
         format!("run the change once it is approved: writ approvals show {id}"),
     );
-    message.detail = detail(ruling, Some(id));
+    message.detail = detail(decision, Some(id));
     message
 }

@@ -27,12 +27,12 @@ use crate::wire::write::DiagnosticMessage;
 impl<G: Gate> Session<G> {
     pub(in crate::session) fn shown(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
     ) -> ApproverView {
-        let executes = self.executed_texts(ruling);
+        let executes = self.executed_texts(decision);
         let bind = bind.unwrap_or_default();
-        let mut shown = ApproverView::new(&ruling.text, &executes, bind, ruling.redact_binds);
+        let mut shown = ApproverView::new(&decision.text, &executes, bind, decision.redact_binds);
         // Lists move what follows this heading, so only the edge's own may come first.
         if shown.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
             shown.statement.insert(0, ' ');
@@ -45,21 +45,21 @@ impl<G: Gate> Session<G> {
     pub(in crate::session) fn ask(
         &mut self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         bind: Option<BindParameters<'_>>,
         (purpose, shown): (ApprovalPurpose, ApproverView),
         asked_again: u32,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let Verdict::Hold(terms) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
+        let Verdict::Hold(terms) = &decision.policy.verdict else { return AdmissionOutcome::Wait };
         let mut terms = terms.clone();
         if self.gate.deployment().is_some() && self.apart.changes.locks {
             terms.expires = super::deployment::EXPIRES_WITH_LOCKS;
         }
-        let asked_on = self.asked_on(ruling);
-        let binding = self.binding(ruling, bind, asked_on.basis);
+        let asked_on = self.asked_on(decision);
+        let binding = self.binding(decision, bind, asked_on.basis);
         let mut held =
-            HeldStatement::new(number, Arc::clone(ruling), HoldKind::from(&purpose), asked_on);
+            HeldStatement::new(number, Arc::clone(decision), HoldKind::from(&purpose), asked_on);
         held.asked_again = asked_again;
         if let ApprovalPurpose::Template(template) = &purpose {
             held.limit = Some(RowLimit::Template(Arc::clone(template)));
@@ -69,18 +69,18 @@ impl<G: Gate> Session<G> {
             statement_id: self.recorder.statement_id(number),
             digest: binding.digest(),
             binding,
-            sent: ruling.sent().to_vec(),
+            sent: decision.sent().to_vec(),
             terms,
-            rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
-            kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
-            touched: ruling.touched.to_vec(),
-            objects: ruling.facts.changed_objects().collect(),
+            rules: decision.policy.rules.iter().map(ToString::to_string).collect(),
+            kinds: decision.facts.kinds.iter().map(|k| k.as_str()).collect(),
+            touched: decision.touched.to_vec(),
+            objects: decision.facts.changed_objects().collect(),
             shown,
-            epoch: ruling.decision.epoch,
+            epoch: decision.policy.epoch,
             purpose,
             impact: None,
         }));
-        send_when_measured(self, &mut held, ruling, bind, cx);
+        send_when_measured(self, &mut held, decision, bind, cx);
         self.admission = Some(PendingAdmission::Held(Box::new(held)));
         AdmissionOutcome::Wait
     }
@@ -89,22 +89,22 @@ impl<G: Gate> Session<G> {
     pub(in crate::session) fn ask_for_change(
         &mut self,
         number: u64,
-        (ruling, protocol): (&Arc<StatementDecision>, ProtocolKind),
+        (decision, protocol): (&Arc<StatementDecision>, ProtocolKind),
         judged: Result<ChangeSubmission, DiagnosticMessage>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         match judged {
-            Ok(asked) => send_change(self, number, ruling, asked, cx),
+            Ok(asked) => send_change(self, number, decision, asked, cx),
             Err(mut message) => {
-                message.detail = detail(ruling, None);
-                self.withhold(number, ruling, protocol, None, None, message, cx)
+                message.detail = detail(decision, None);
+                self.withhold(number, decision, protocol, None, None, message, cx)
             }
         }
     }
 
     fn binding(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
         basis: BasisDigest,
     ) -> GrantBinding {
@@ -115,7 +115,7 @@ impl<G: Gate> Session<G> {
             database: self.recorder.profile.database.clone(),
             role: names.role.clone(),
             search_path: names.search_path.clone(),
-            statement: ruling.text.to_vec(),
+            statement: decision.text.to_vec(),
             bind: bind.unwrap_or_default().tail.to_vec(),
             basis,
         }
@@ -126,7 +126,7 @@ impl<G: Gate> Session<G> {
 pub(in crate::session) fn send_when_measured<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
     cx: &mut StepContext<'_>,
 ) {
@@ -135,7 +135,7 @@ pub(in crate::session) fn send_when_measured<G: Gate>(
         let (mut dry_run, mut limit) = (None, None);
         if ask.terms.dry_run {
             let digest = ask.binding.joint_digest();
-            let Some(mut result) = dry_run::advance(session, ruling, bind, (digest, false), cx)
+            let Some(mut result) = dry_run::advance(session, decision, bind, (digest, false), cx)
             else {
                 held.unsent = Some(ask);
                 return;
@@ -149,7 +149,7 @@ pub(in crate::session) fn send_when_measured<G: Gate>(
                     ask.terms
                         .row_margin
                         .unwrap_or_default()
-                        .limit(tables, &own_changes(&ruling.facts, tables)),
+                        .limit(tables, &own_changes(&decision.facts, tables)),
                 );
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
@@ -157,7 +157,7 @@ pub(in crate::session) fn send_when_measured<G: Gate>(
         }
         session.apart.approved.forget_excess();
         ask.impact =
-            session.gate.impact(&[ruling]).map(|impact| Impact { dry_run, limit, ..impact });
+            session.gate.impact(&[decision]).map(|impact| Impact { dry_run, limit, ..impact });
     }
     cx.out.effects.push(Effect::RequestApproval(ask));
 }
@@ -179,34 +179,38 @@ fn own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
 pub(in crate::session) fn use_grant<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     bind: Option<BindParameters<'_>>,
     cx: &mut StepContext<'_>,
 ) -> Option<AdmissionOutcome> {
-    let (id, binding) = (held.id.clone()?, session.binding(ruling, bind, held.asked_on.basis));
+    let (id, binding) = (held.id.clone()?, session.binding(decision, bind, held.asked_on.basis));
     // This check only spares the client an error. The run itself is checked before it commits.
     if let Some(RowLimit::Measured(approved, _)) = &held.limit
         && held.asked_again < ASKED_AGAIN_MAX
     {
-        let result = dry_run::advance(session, ruling, bind, (binding.joint_digest(), true), cx)?;
+        let result = dry_run::advance(session, decision, bind, (binding.joint_digest(), true), cx)?;
         if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
             cx.out
                 .effects
                 .push(Effect::CancelApproval { id: Some(id.clone()), reason: EFFECT_GREW });
             let hint =
                 "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
-            let message =
-                notice(ruling, Some(&id), format!("{EFFECT_GREW}; asking again"), hint.to_owned());
+            let message = notice(
+                decision,
+                Some(&id),
+                format!("{EFFECT_GREW}; asking again"),
+                hint.to_owned(),
+            );
             message.put_in(session.freshness.charset, b'N', &mut cx.out.to_client);
             session.apart.dry_run = Some(Box::new(DryRunStep::Done(result)));
             let (number, what) = (
                 session.recorder.next_number(),
-                (ApprovalPurpose::Waits, session.shown(ruling, bind)),
+                (ApprovalPurpose::Waits, session.shown(decision, bind)),
             );
-            return Some(session.ask(number, ruling, bind, what, held.asked_again + 1, cx));
+            return Some(session.ask(number, decision, bind, what, held.asked_again + 1, cx));
         }
     }
-    let (number, epoch) = (held.number, held.ruling.decision.epoch);
+    let (number, epoch) = (held.number, held.decision.policy.epoch);
     cx.out.effects.push(Effect::UseGrant { number, id, digest: binding.digest(), epoch });
     held.stage = HoldStage::Using;
     None
@@ -216,41 +220,41 @@ pub(in crate::session) fn use_grant<G: Gate>(
 pub(in crate::session) fn record_approved<G: Gate>(
     session: &mut Session<G>,
     held: &HeldStatement,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     protocol: ProtocolKind,
     bind: Option<BindParameters<'_>>,
     cx: &mut StepContext<'_>,
 ) -> AdmissionOutcome {
-    session.charge_offered(ruling, cx);
-    approved_rows::set_limit(session, ruling, bind, held.limit.clone());
+    session.charge_offered(decision, cx);
+    approved_rows::set_limit(session, decision, bind, held.limit.clone());
     let rule =
         held.template().and_then(|it| format!("{RULE_PREFIX}{}", it.terms.name).parse().ok());
-    let allowed = rule.and_then(|rule| ruling.overridden(rule, Verdict::Allow));
-    let rulings = (ruling, allowed.as_ref().unwrap_or(ruling));
-    session.record(held.number, rulings, protocol, bind, held.id.as_ref(), cx)
+    let allowed = rule.and_then(|rule| decision.overridden(rule, Verdict::Allow));
+    let decisions = (decision, allowed.as_ref().unwrap_or(decision));
+    session.record(held.number, decisions, protocol, bind, held.id.as_ref(), cx)
 }
 
 fn send_change<G: Gate>(
     session: &mut Session<G>,
     number: u64,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     change: ChangeSubmission,
     cx: &mut StepContext<'_>,
 ) -> AdmissionOutcome {
-    let asked_on = session.asked_on(ruling);
-    let binding = session.binding(ruling, None, asked_on.basis);
+    let asked_on = session.asked_on(decision);
+    let binding = session.binding(decision, None, asked_on.basis);
     let ChangeSubmission { purpose, terms, rules, kinds, touched, objects, shown, impact } = change;
-    let decision = Decision {
+    let policy = Decision {
         verdict: Verdict::Hold(terms.clone()),
         rules: rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
-        ..Decision::clone(&ruling.decision)
+        ..Decision::clone(&decision.policy)
     };
     cx.out.effects.push(Effect::RequestApproval(Box::new(ApprovalSubmission {
         number,
         statement_id: session.recorder.statement_id(number),
         digest: binding.digest(),
         sent: Vec::new(),
-        epoch: ruling.decision.epoch,
+        epoch: decision.policy.epoch,
         binding,
         terms,
         rules,
@@ -262,8 +266,8 @@ fn send_change<G: Gate>(
         impact,
     })));
     // Record the request as held, not as denied.
-    let ruling = session.gate.asking(ruling, decision);
-    let held = HeldStatement::new(number, ruling, HoldKind::Change, asked_on);
+    let decision = session.gate.asking(decision, policy);
+    let held = HeldStatement::new(number, decision, HoldKind::Change, asked_on);
     session.admission = Some(PendingAdmission::Held(Box::new(held)));
     AdmissionOutcome::Wait
 }

@@ -153,13 +153,16 @@ fn is_real_zone(value: &str) -> bool {
         && offsets.next().is_none()
 }
 
-fn may_depend_on_date_order(ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> bool {
+fn may_depend_on_date_order(
+    decision: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+) -> bool {
     let mut values = Vec::new();
     frame::walk_values(bind.unwrap_or_default().tail, |_, value| {
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
     });
-    ruling.facts.runs_users_code()
-        || writ_sql::may_depend_on_date_order(&String::from_utf8_lossy(&ruling.text), &values)
+    decision.facts.runs_users_code()
+        || writ_sql::may_depend_on_date_order(&String::from_utf8_lossy(&decision.text), &values)
 }
 
 /// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
@@ -326,13 +329,13 @@ impl MeaningfulSettings {
     /// Returns true if a statement means the same under these settings as under the default ones.
     pub(crate) fn keep_meaning(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
         may_use_time: impl FnOnce() -> bool,
     ) -> bool {
         match self.change {
             SettingChange::None => true,
-            SettingChange::DateOrder if !may_depend_on_date_order(ruling, bind) => true,
+            SettingChange::DateOrder if !may_depend_on_date_order(decision, bind) => true,
             SettingChange::DateOrder | SettingChange::Time => !may_use_time(),
             SettingChange::Any => false,
         }

@@ -40,18 +40,18 @@ fn can_be_template(facts: &StatementFacts) -> bool {
 /// its template's row limit gets none, so that people can approve it.
 pub(super) fn covering<G: Gate>(
     session: &Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
 ) -> Option<Arc<ApprovedTemplate>> {
-    let may_match = matches!(&ruling.decision.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
-        && can_be_template(&ruling.facts)
+    let may_match = matches!(&decision.policy.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
+        && can_be_template(&decision.facts)
         && session
             .apart
             .changes
             .otherwise
-            .keep_meaning(ruling, bind, || session.gate.may_use_time(ruling))
-        && !session.apart.approved.has_exceeded(ruling, bind);
-    may_match.then(|| session.gate.matching_template(ruling))?
+            .keep_meaning(decision, bind, || session.gate.may_use_time(decision))
+        && !session.apart.approved.has_exceeded(decision, bind);
+    may_match.then(|| session.gate.matching_template(decision))?
 }
 
 /// Checks a proposed template. Its approvers are those that its statement would need.
@@ -76,8 +76,8 @@ pub(super) fn judge<G: Gate>(
     let shown = ApproverView::new(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.refusal().map_or(Ok(()), Err)?;
     template.check().map_err(invalid)?;
-    let ruling = session.gate.rule(sql.as_bytes(), now);
-    let (terms, rules) = match &ruling.decision.verdict {
+    let decision = session.gate.rule(sql.as_bytes(), now);
+    let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
             return Err(refused(
                 format!("the template's statement would be refused: {}", denial.reason),
@@ -85,7 +85,7 @@ pub(super) fn judge<G: Gate>(
             ));
         }
         Verdict::Hold(terms) if terms.quorum > 0 => {
-            (terms.clone(), ruling.decision.rules.iter().map(ToString::to_string).collect())
+            (terms.clone(), decision.policy.rules.iter().map(ToString::to_string).collect())
         }
         Verdict::Hold(_) | Verdict::Allow => {
             let (approvers, reason) = (
@@ -98,7 +98,7 @@ pub(super) fn judge<G: Gate>(
             )
         }
     };
-    if !can_be_template(&ruling.facts) {
+    if !can_be_template(&decision.facts) {
         let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
         return Err(invalid(why.to_owned()));
     }
@@ -108,10 +108,10 @@ pub(super) fn judge<G: Gate>(
     let ahead = Box::new(PreApproval { statements, footing: DigestList::default() });
     Ok(ChangeSubmission {
         purpose: ApprovalPurpose::Proposal(ahead, Box::new(template)),
-        kinds: ruling.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
-        touched: ruling.touched.to_vec(),
-        objects: ruling.facts.changed_objects().collect(),
-        impact: session.gate.impact(&[&ruling]),
+        kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
+        touched: decision.touched.to_vec(),
+        objects: decision.facts.changed_objects().collect(),
+        impact: session.gate.impact(&[&decision]),
         terms,
         rules,
         shown,

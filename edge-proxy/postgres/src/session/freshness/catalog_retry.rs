@@ -13,7 +13,7 @@ use crate::session::{Session, StepContext};
 const LOOKED_MAX: usize = 8;
 
 /// Returns true if a newer catalog could change this refusal.
-fn may_be_outdated(ruling: &StatementDecision) -> bool {
+fn may_be_outdated(decision: &StatementDecision) -> bool {
     use OpaqueReason as R;
     let by_names = |reason: &R| match reason {
         R::UnknownRelation(_)
@@ -31,8 +31,8 @@ fn may_be_outdated(ruling: &StatementDecision) -> bool {
         | R::DynamicSql(_)
         | R::UnverifiedCall(_) => false,
     };
-    let opaque = &ruling.facts.opaque;
-    let refused = matches!(ruling.decision.verdict, Verdict::Deny(_));
+    let opaque = &decision.facts.opaque;
+    let refused = matches!(decision.policy.verdict, Verdict::Deny(_));
     refused && !opaque.is_empty() && opaque.iter().all(by_names)
 }
 
@@ -42,10 +42,10 @@ impl<G: Gate> Session<G> {
     pub(crate) fn look_again(
         &mut self,
         text: &[u8],
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        if !may_be_outdated(ruling)
+        if !may_be_outdated(decision)
             || self.replies.transaction == TransactionStatus::Failed
             || self.replies.skipping
         {

@@ -124,7 +124,7 @@ impl<G: Gate> Session<G> {
     #[inline]
     pub(crate) fn note_completed(&mut self, cx: &mut StepContext<'_>) {
         let more = match self.replies.pending.front() {
-            Some(PendingReply::Query(run)) => run.ruling.facts.statements > 1,
+            Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
             // Usually only the following Sync is pending.
             _ => {
                 let pending = &self.replies.pending;
@@ -242,7 +242,7 @@ impl<G: Gate> Session<G> {
         self.ddl_race.looked = true;
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
-                Some(Arc::clone(&run.ruling))
+                Some(Arc::clone(&run.decision))
             }
             _ => None,
         };
@@ -273,7 +273,7 @@ impl<G: Gate> Session<G> {
                 true
             }
             Some(before) => before == self.footing_of(&running),
-            None => running.iter().all(|ruling| self.would_go_on(ruling, cx)),
+            None => running.iter().all(|decision| self.would_go_on(decision, cx)),
         };
         self.ddl_race.refreshed = false;
         if !stands && commits_without_rows(self, &running) {
@@ -286,18 +286,18 @@ impl<G: Gate> Session<G> {
     }
 
     fn footing_of(&self, running: &[Arc<StatementDecision>]) -> DependencyDigests {
-        let running: Vec<&StatementDecision> = running.iter().map(|ruling| &**ruling).collect();
+        let running: Vec<&StatementDecision> = running.iter().map(|decision| &**decision).collect();
         self.gate.footing(&running, CatalogView::Elsewhere)
     }
 
     /// Returns true if a statement in flight would now be sent with the same SQL and the same
     /// screening.
-    fn would_go_on(&mut self, ruling: &Arc<StatementDecision>, cx: &StepContext<'_>) -> bool {
-        let texts = statements_run_by(self, ruling);
+    fn would_go_on(&mut self, decision: &Arc<StatementDecision>, cx: &StepContext<'_>) -> bool {
+        let texts = statements_run_by(self, decision);
         let names = Arc::clone(self.gate.names());
         texts.iter().all(|before| {
             let now = self.gate.rule_as(before, &names, cx.now);
-            match now.decision.verdict {
+            match now.policy.verdict {
                 // Rules may depend on the time, so a denial alone does not prove a race.
                 Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
                 Verdict::Allow | Verdict::Hold(_) => {
@@ -311,7 +311,7 @@ impl<G: Gate> Session<G> {
     /// pending.
     fn hide_answer(&mut self, alone: bool, cx: &mut StepContext<'_>) {
         let lasts =
-            |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
+            |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.decision));
         let lasts = self.replies.pending.iter().any(lasts);
         if self.usage.meter.is_some() && !lasts {
             return self.cut_short(&CutoffReason::DdlRace, cx);
@@ -323,7 +323,7 @@ impl<G: Gate> Session<G> {
             .pending
             .iter()
             .filter_map(PendingReply::run)
-            .any(|run| begins(&run.ruling.facts));
+            .any(|run| begins(&run.decision.facts));
         let alone = alone && !begins && !self.replies.series.has_written;
         if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
@@ -340,7 +340,7 @@ impl<G: Gate> Session<G> {
             _ => None,
         });
         let Some(run) = front else { return };
-        let message = ddl_race_error(&run.ruling, false);
+        let message = ddl_race_error(&run.decision, false);
         message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
         run.refusal = Some(Box::new(message));
         self.ddl_race.stage = ReplyHandling::Dropping;
@@ -428,11 +428,11 @@ impl<G: Gate> Session<G> {
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
     pub(crate) fn note_redefinition(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         ends: bool,
         cx: &mut StepContext<'_>,
     ) {
-        if self.ddl_race.redefines == OwnDdlState::No && ruling.facts.redefines() {
+        if self.ddl_race.redefines == OwnDdlState::No && decision.facts.redefines() {
             self.ddl_race.redefines = OwnDdlState::Open;
         }
         if ends {
@@ -480,14 +480,14 @@ impl<G: Gate> Session<G> {
 /// Returns the prepared statements that an EXECUTE runs, or else the statement itself.
 pub(in crate::session) fn statements_run_by<G: Gate>(
     session: &Session<G>,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
 ) -> Vec<Arc<StatementDecision>> {
     let mut all = Vec::new();
-    for name in ruling.facts.executes.iter().map(String::as_bytes) {
+    for name in decision.facts.executes.iter().map(String::as_bytes) {
         all.extend(session.prepared.by_sql.get(name).into_iter().flatten().cloned());
-        all.extend(session.prepared.statements.get(name).map(|it| Arc::clone(&it.ruling)));
+        all.extend(session.prepared.statements.get(name).map(|it| Arc::clone(&it.decision)));
     }
-    if all.is_empty() { vec![Arc::clone(ruling)] } else { all }
+    if all.is_empty() { vec![Arc::clone(decision)] } else { all }
 }
 
 /// Returns true if these statements change something that the edge cannot roll back, and return no rows.
@@ -496,7 +496,7 @@ fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementD
         it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
     };
     let is_limited = |it: &Arc<StatementDecision>| {
-        it.decision.limits.rows_affected_max.is_some() || session.apart.approved.of(it).is_some()
+        it.policy.limits.rows_affected_max.is_some() || session.apart.approved.of(it).is_some()
     };
     let can_undo = session.replies.transaction == TransactionStatus::Open
         || (session.usage.meter.is_some() && running.iter().any(is_limited));
@@ -508,14 +508,14 @@ fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementD
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.
-pub(in crate::session) fn is_approved_ddl_under_locks(ruling: &StatementDecision) -> bool {
+pub(in crate::session) fn is_approved_ddl_under_locks(decision: &StatementDecision) -> bool {
     let unlocks = |it: &writ_sql::NormalizedStatement| {
         let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
         matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")
     };
-    let StatementDecision { facts, decision, text, .. } = ruling;
+    let StatementDecision { facts, policy, text, .. } = decision;
     facts.has_permanent_ddl()
-        && matches!(decision.verdict, Verdict::Hold(_))
+        && matches!(policy.verdict, Verdict::Hold(_))
         && facts.executes.is_empty()
         && facts.cursors.is_empty()
         && writ_sql::written(&String::from_utf8_lossy(text))
@@ -544,14 +544,14 @@ fn is_done(mut input: &[u8]) -> bool {
 
 /// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
 /// value: an advisory lock, a sequence value or a random seed.
-fn outlives_undo(ruling: &StatementDecision) -> bool {
+fn outlives_undo(decision: &StatementDecision) -> bool {
     let lasts = |name: &String| {
         name.strip_prefix("pg_catalog.").is_some_and(|name| {
             matches!(name, "nextval" | "set_config" | "setseed" | "setval")
                 || name.contains("_advisory_")
         })
     };
-    ruling.facts.functions.iter().any(lasts)
+    decision.facts.functions.iter().any(lasts)
 }
 
 impl CheckedDescriptions {
@@ -579,10 +579,10 @@ fn place(hash: u64) -> usize {
 /// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
 /// back.
 pub(in crate::session) fn ddl_race_error(
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     undone: bool,
 ) -> DiagnosticMessage {
-    let facts = &ruling.facts;
+    let facts = &decision.facts;
     let changes =
         !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
@@ -590,6 +590,6 @@ pub(in crate::session) fn ddl_race_error(
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
     let mut message =
         DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
-    message.detail = detail(ruling, None);
+    message.detail = detail(decision, None);
     message
 }

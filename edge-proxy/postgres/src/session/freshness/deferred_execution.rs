@@ -22,7 +22,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if a portal resolves some names only when it runs.
     pub(crate) fn looks_up_late(&mut self, portal: &[u8]) -> bool {
         let Some(portal) = self.prepared.portals.get(portal) else { return false };
-        let facts = &portal.ruling.facts;
+        let facts = &portal.decision.facts;
         facts.runs_users_code()
             || !facts.cursors.is_empty()
             || !facts.executes.is_empty()
@@ -33,12 +33,12 @@ impl<G: Gate> Session<G> {
     /// Returns the current decision for a portal that was bound under different names, definitions
     /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
     /// the decision is pending.
-    pub(crate) fn portal_ruling(
+    pub(crate) fn portal_decision(
         &mut self,
         portal: &Portal,
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<StatementDecision>>> {
-        let before = &portal.ruling;
+        let before = &portal.decision;
         let same_names = portal.names == *self.gate.names();
         if same_names || !before.facts.executes.is_empty() {
             let fresh = self.rule_again(&before.text, cx)?;
@@ -47,12 +47,12 @@ impl<G: Gate> Session<G> {
                 .unwrap_or(fresh);
             let fresh =
                 omitted_masks::with_values(&mut self.gate, fresh, &before.parameters, cx.now);
-            let denied = matches!(fresh.decision.verdict, Verdict::Deny(_));
+            let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
         }
         // The statement's own reads and writes use the names as they were resolved at Bind.
         let bound = self.gate.rule_as(before, &portal.names, cx.now);
-        if matches!(bound.decision.verdict, Verdict::Deny(_)) {
+        if matches!(bound.policy.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
         }
         if before.facts.runs_users_code() && !self.gate.code_may_run(&before.facts) {

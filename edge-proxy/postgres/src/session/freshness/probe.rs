@@ -297,10 +297,10 @@ impl<G: Gate> Session<G> {
         if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
             return false;
         }
-        let ruling = self.gate.rule(text, cx.now);
+        let decision = self.gate.rule(text, cx.now);
         // C4: an approval must be based on current name resolution.
-        let held = matches!(ruling.decision.verdict, Verdict::Hold(_));
-        !held && is_nameless(&ruling.facts, !own)
+        let held = matches!(decision.policy.verdict, Verdict::Hold(_));
+        !held && is_nameless(&decision.facts, !own)
     }
 
     fn ask_server(&mut self, what: ProbeKind, cx: &mut StepContext<'_>) {

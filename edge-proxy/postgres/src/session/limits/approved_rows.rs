@@ -53,7 +53,7 @@ impl RowLimit {
 
     /// Returns the error for a statement that exceeded the limit. It has no counts, because under a
     /// template they may depend on masked values.
-    pub(super) fn error(&self, ruling: &StatementDecision) -> DiagnosticMessage {
+    pub(super) fn error(&self, decision: &StatementDecision) -> DiagnosticMessage {
         let (code, what) = match self {
             Self::Measured(..) => (sqlstate::APPROVAL_ENDED, "were approved".to_owned()),
             Self::Template(it) => (
@@ -66,7 +66,7 @@ impl RowLimit {
         };
         let message = format!("the statement was rolled back: it changed more rows than {what}");
         DiagnosticMessage {
-            detail: detail(ruling, None),
+            detail: detail(decision, None),
             ..DiagnosticMessage::error(code, message, RUN_AGAIN_HINT)
         }
     }
@@ -92,19 +92,19 @@ pub(crate) struct ApprovedLimits {
 impl ApprovedLimits {
     /// Returns the limit of a statement that was held and approved.
     #[inline]
-    pub(crate) fn of(&self, ruling: &StatementDecision) -> Option<&Arc<LimitedStatement>> {
-        let is_held = matches!(ruling.decision.verdict, Verdict::Hold(_));
-        is_held.then(|| self.statements.iter().find(|it| it.text == ruling.text))?
+    pub(crate) fn of(&self, decision: &StatementDecision) -> Option<&Arc<LimitedStatement>> {
+        let is_held = matches!(decision.policy.verdict, Verdict::Hold(_));
+        is_held.then(|| self.statements.iter().find(|it| it.text == decision.text))?
     }
 
     /// Returns true if this statement is the last one that exceeded its limit.
     pub(crate) fn has_exceeded(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: Option<BindParameters<'_>>,
     ) -> bool {
         self.exceeded.as_deref().is_some_and(|(statement, _)| {
-            statement.text == ruling.text && *statement.bind == *bind.unwrap_or_default().tail
+            statement.text == decision.text && *statement.bind == *bind.unwrap_or_default().tail
         })
     }
 
@@ -135,10 +135,10 @@ impl RowCheck {
     /// Returns the check for a statement, unless it changes no rows.
     pub(super) fn new(
         statement: &Arc<LimitedStatement>,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
     ) -> Option<Self> {
         let statement = Arc::clone(statement);
-        changes_rows(&ruling.facts).then_some(Self {
+        changes_rows(&decision.facts).then_some(Self {
             statement,
             before: None,
             completion: None,
@@ -150,17 +150,17 @@ impl RowCheck {
 /// Sets the limit of a statement whose grant was just used.
 pub(crate) fn set_limit<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: Option<BindParameters<'_>>,
     limit: Option<RowLimit>,
 ) {
     let (portals, statements) = (&session.prepared.portals, &mut session.apart.approved.statements);
     statements.retain(|it| {
-        it.text != ruling.text
-            && portals.values().any(|portal| portal.granted && portal.ruling.text == it.text)
+        it.text != decision.text
+            && portals.values().any(|portal| portal.granted && portal.decision.text == it.text)
     });
     if let Some(limit) = limit {
-        let (text, bind) = (ruling.text.clone(), bind.unwrap_or_default().tail.into());
+        let (text, bind) = (decision.text.clone(), bind.unwrap_or_default().tail.into());
         statements.push(Arc::new(LimitedStatement { text, bind, limit }));
     }
 }

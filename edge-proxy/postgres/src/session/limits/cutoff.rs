@@ -38,9 +38,9 @@ pub(in crate::session) enum CutoffReason {
 impl CutoffReason {
     pub(super) fn message(&self, run: &RunningStatement) -> DiagnosticMessage {
         let (what, next) = match self {
-            Self::Approved(limit) => return limit.error(&run.ruling),
+            Self::Approved(limit) => return limit.error(&run.decision),
             Self::DdlRace => {
-                return ddl_race_error(&run.ruling, !ends_transactions(&run.ruling.facts));
+                return ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
             }
             Self::Rows(max) => (
                 format!("the statement returns more than {max} rows, the limit set by policy"),
@@ -50,10 +50,10 @@ impl CutoffReason {
                 format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
-            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), &run.ruling),
+            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), &run.decision),
             Self::ChangedOfDelegation => {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
-                return delegation_limit(what.to_owned(), &run.ruling);
+                return delegation_limit(what.to_owned(), &run.decision);
             }
             Self::Affected { max, along, asks_next } => (
                 match along {
@@ -75,47 +75,51 @@ impl CutoffReason {
                 "nothing was changed; execute it without a limit on rows",
             ),
         };
-        limit_reached(what, next, &run.ruling)
+        limit_reached(what, next, &run.decision)
     }
 }
 
-fn limit_reached(what: String, next: &str, ruling: &StatementDecision) -> DiagnosticMessage {
+fn limit_reached(what: String, next: &str, decision: &StatementDecision) -> DiagnosticMessage {
     let hint = format!("{next}, or ask a policy author about the named rules");
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = detail(ruling, None);
+    message.detail = detail(decision, None);
     message
 }
 
-fn delegation_limit(what: String, ruling: &StatementDecision) -> DiagnosticMessage {
+fn delegation_limit(what: String, decision: &StatementDecision) -> DiagnosticMessage {
     let hint = "ask the person you act for to start a delegation with a larger budget";
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = format!("rule=delegation.budget epoch={}", ruling.decision.epoch);
+    message.detail = format!("rule=delegation.budget epoch={}", decision.policy.epoch);
     message
 }
 
 /// Returns the error for an exhausted budget of a delegation.
-pub(super) fn delegation_used_up(unit: &str, ruling: &StatementDecision) -> DiagnosticMessage {
-    delegation_limit(format!("the delegation's budget of {unit} is used up"), ruling)
+pub(super) fn delegation_used_up(unit: &str, decision: &StatementDecision) -> DiagnosticMessage {
+    delegation_limit(format!("the delegation's budget of {unit} is used up"), decision)
 }
 
 /// Returns the error for an exhausted budget. It names the rule that set the budget.
 pub(super) fn used_up(
     unit: &str,
     budget: Option<&Budget>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) -> DiagnosticMessage {
     let Some(budget) = budget else {
-        return limit_reached(format!("a budget of {unit} is used up"), "try again later", ruling);
+        return limit_reached(
+            format!("a budget of {unit} is used up"),
+            "try again later",
+            decision,
+        );
     };
     let (span, next) = match budget.span {
-        BudgetWindow::Delegation => return delegation_used_up(unit, ruling),
+        BudgetWindow::Delegation => return delegation_used_up(unit, decision),
         BudgetWindow::Hour => {
             ("an hour", "wait for the budget to refill every five minutes over the next hour")
         }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
     let what = format!("this principal's budget of {unit} for {span} is used up");
-    let mut message = limit_reached(what, next, ruling);
-    message.detail = format!("rule={} epoch={}", budget.rule, ruling.decision.epoch);
+    let mut message = limit_reached(what, next, decision);
+    message.detail = format!("rule={} epoch={}", budget.rule, decision.policy.epoch);
     message
 }

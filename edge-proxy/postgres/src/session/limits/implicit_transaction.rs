@@ -131,11 +131,11 @@ impl<G: Gate> Session<G> {
         let Some(PendingReply::Wrap(run)) = self.replies.pending.pop_front() else { return };
         match (self.take_wrap(), status) {
             (ImplicitTransaction::Begin(permit), b'T') => {
-                let ruling = std::sync::Arc::clone(&run.ruling);
+                let decision = std::sync::Arc::clone(&run.decision);
                 self.note_sent(cx.now);
                 approved_rows::count_before(self, cx);
-                write::query(self.bytes_of(&ruling), cx.out.statement(permit));
-                self.note_effects(&ruling, cx);
+                write::query(self.bytes_of(&decision), cx.out.statement(permit));
+                self.note_effects(&decision, cx);
                 self.set_wrap(ImplicitTransaction::Inside(BytesMut::new()));
                 self.replies.pending.push_back(PendingReply::Query(run));
                 return;

@@ -167,23 +167,23 @@ impl<G: Gate> Session<G> {
     #[inline]
     pub(crate) fn took_enough(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
-        let budgets = &ruling.decision.limits.budgets;
+        let budgets = &decision.policy.limits.budgets;
         if budgets.is_empty() {
             return None;
         }
-        if let Some(what) = self.gate.exhausted_budget(&ruling.facts, cx.now) {
-            return Some(delegation_used_up(what, ruling));
+        if let Some(what) = self.gate.exhausted_budget(&decision.facts, cx.now) {
+            return Some(delegation_used_up(what, decision));
         }
-        if !returns_rows(&ruling.facts) || changes_rows(&ruling.facts) {
+        if !returns_rows(&decision.facts) || changes_rows(&decision.facts) {
             return None;
         }
         let RemainingBudgets { rows, bytes } = self.gate.left(budgets, cx.now);
         let spent = |rest: Option<BudgetBalance>, what| {
             rest.filter(|rest| rest.left == 0)
-                .map(|rest| used_up(what, budgets.get(rest.position), ruling))
+                .map(|rest| used_up(what, budgets.get(rest.position), decision))
         };
         spent(rows, "rows").or_else(|| spent(bytes, "bytes"))
     }
@@ -195,10 +195,10 @@ impl<G: Gate> Session<G> {
         portal: Option<&[u8]>,
         cx: &StepContext<'_>,
     ) {
-        let facts = &run.ruling.facts;
-        let mut limits = run.ruling.decision.limits.clone();
-        let approved = self.apart.approved.of(&run.ruling);
-        let check = approved.and_then(|it| RowCheck::new(it, &run.ruling));
+        let facts = &run.decision.facts;
+        let mut limits = run.decision.policy.limits.clone();
+        let approved = self.apart.approved.of(&run.decision);
+        let check = approved.and_then(|it| RowCheck::new(it, &run.decision));
         if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
             limits.rows_max = least(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.usage.open_cursor(portal, &limits, false));
@@ -310,7 +310,7 @@ impl<G: Gate> Session<G> {
                 .pending
                 .front()
                 .and_then(PendingReply::run)
-                .map(|run| &run.ruling.facts);
+                .map(|run| &run.decision.facts);
             let along = facts.map_or(0, |facts| u64::from(facts.along));
             // COPY TO reports its rows with the same tag as COPY FROM.
             let is_change = facts.is_some_and(|facts| changes_rows(facts));
@@ -328,7 +328,7 @@ impl<G: Gate> Session<G> {
             }
         }
         let statements = match self.replies.pending.front() {
-            Some(PendingReply::Query(run)) => run.ruling.facts.statements,
+            Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
         };
         let Some(meter) = &mut self.usage.meter else { return FrameAction::Pass };
@@ -360,10 +360,14 @@ impl<G: Gate> Session<G> {
             return None;
         };
         if affected > max {
-            let asks_next = self.gate.note_undone(&run.ruling.text, affected, cx.now);
-            return Some(CutoffReason::Affected { max, along: run.ruling.facts.along, asks_next });
+            let asks_next = self.gate.note_undone(&run.decision.text, affected, cx.now);
+            return Some(CutoffReason::Affected {
+                max,
+                along: run.decision.facts.along,
+                asks_next,
+            });
         }
-        (suspended && changes_rows(&run.ruling.facts)).then_some(CutoffReason::Uncounted)
+        (suspended && changes_rows(&run.decision.facts)).then_some(CutoffReason::Uncounted)
     }
 
     /// Makes the server fail the transaction after an Execute that completed but exceeded a limit

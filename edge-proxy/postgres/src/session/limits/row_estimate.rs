@@ -57,10 +57,10 @@ impl<G: Gate> Session<G> {
         {
             return None;
         }
-        let ruling = self.gate.rule(text, cx.now);
+        let decision = self.gate.rule(text, cx.now);
         if self.freshness.reading == CatalogReloadState::Failed {
             self.freshness.reading = CatalogReloadState::Done;
-            if !is_nameless(&ruling.facts, false) {
+            if !is_nameless(&decision.facts, false) {
                 return Some(self.gate.refuse(
                     sqlstate::UNAVAILABLE,
                     "the database's catalog could not be read after this session ran DDL",
@@ -68,11 +68,11 @@ impl<G: Gate> Session<G> {
                 ));
             }
         }
-        if self.look_again(text, &ruling, cx) {
+        if self.look_again(text, &decision, cx) {
             return None;
         }
-        if !self.gate.wants_estimate(&ruling) {
-            return Some(ruling);
+        if !self.gate.wants_estimate(&decision) {
+            return Some(decision);
         }
         if let Some(PlannerEstimate { text: of, asked_at, answer: EstimateState::Said(rows) }) =
             &self.freshness.estimate
@@ -89,8 +89,8 @@ impl<G: Gate> Session<G> {
         cx.out.effects.push(Effect::Estimate {
             search_path: self.gate.names().search_path.clone(),
             // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
-            text: String::from_utf8_lossy(ruling.sent()).into_owned(),
-            parameters: ruling.facts.parameters,
+            text: String::from_utf8_lossy(decision.sent()).into_owned(),
+            parameters: decision.facts.parameters,
         });
         None
     }

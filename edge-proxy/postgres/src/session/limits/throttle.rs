@@ -106,11 +106,11 @@ impl<G: Gate> Session<G> {
             return None;
         }
         let rate = self.throttle.rate.as_ref().map_or(0, |rate| rate.per_second());
-        let ruling = self.gate.refuse(
+        let decision = self.gate.refuse(
             TOO_FAST,
             &format!("rate limit exceeded: this principal may run {rate} statements a second on this edge, and the backlog is over {} s", DELAY_MAX_US / 1_000_000),
             "send fewer statements at once, or ask the edge's operator to raise statements_per_second",
         );
-        Some(self.refuse_frame(header, &ruling, cx))
+        Some(self.refuse_frame(header, &decision, cx))
     }
 }

@@ -122,11 +122,11 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
 /// Tracks a statement that is being forwarded.
 pub(super) fn note_forwarded<G: Gate>(
     session: &mut Session<G>,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     cx: &mut StepContext<'_>,
 ) {
     let Some(login) = session.apart.login.as_deref_mut() else { return };
-    let facts = &ruling.facts;
+    let facts = &decision.facts;
     let reads_activity =
         facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
     if reads_activity
@@ -149,7 +149,7 @@ pub(super) fn note_forwarded<G: Gate>(
         return;
     }
     login.moves = 0;
-    login.log.push(ruling);
+    login.log.push(decision);
     if changes_settings(facts) {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         login.settings.extend(

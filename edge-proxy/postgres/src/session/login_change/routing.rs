@@ -55,33 +55,33 @@ fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
 }
 
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
-fn is_lone_maintenance<G>(session: &Session<G>, ruling: &StatementDecision) -> bool {
-    is_maintenance(&ruling.facts) && session.replies.transaction == TransactionStatus::Idle
+fn is_lone_maintenance<G>(session: &Session<G>, decision: &StatementDecision) -> bool {
+    is_maintenance(&decision.facts) && session.replies.transaction == TransactionStatus::Idle
 }
 
 /// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
-fn shows_setting(ruling: &StatementDecision) -> bool {
+fn shows_setting(decision: &StatementDecision) -> bool {
     let shows = |words: String| {
         words.strip_prefix("show\0").is_some_and(|name| !is_public(name.trim_end_matches('\0')))
     };
-    let statements = writ_sql::written(&String::from_utf8_lossy(&ruling.text));
+    let statements = writ_sql::written(&String::from_utf8_lossy(&decision.text));
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }
 
-fn uses_temporary(ruling: &StatementDecision) -> bool {
+fn uses_temporary(decision: &StatementDecision) -> bool {
     // The edge has qualified every name.
-    let sent = String::from_utf8_lossy(ruling.sent());
+    let sent = String::from_utf8_lossy(decision.sent());
     sent.contains("pg_temp.") || sent.contains("pg_temp\".")
 }
 
 /// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
 /// that name would mean a permanent relation or none.
-fn may_name_temporary<G: Gate>(session: &Session<G>, ruling: &StatementDecision) -> bool {
+fn may_name_temporary<G: Gate>(session: &Session<G>, decision: &StatementDecision) -> bool {
     let temporary = &session.gate.names().temp_relations;
     if temporary.is_empty() {
         return false;
     }
-    let text = String::from_utf8_lossy(&ruling.text).to_lowercase().replace("\"\"", "\"");
+    let text = String::from_utf8_lossy(&decision.text).to_lowercase().replace("\"\"", "\"");
     let is_word = |name: &str| {
         let is_part = |c: char| c.is_alphanumeric() || c == '_';
         text.match_indices(name).any(|(at, _)| {
@@ -93,30 +93,31 @@ fn may_name_temporary<G: Gate>(session: &Session<G>, ruling: &StatementDecision)
                 && (!after.starts_with(is_part) || name.len() >= NAME_BYTES_TRUNCATED)
         })
     };
-    uses_temporary(ruling)
+    uses_temporary(decision)
         || text.contains("u&")
         || temporary.iter().any(|name| is_word(&name.to_lowercase()))
 }
 
 /// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.
-fn needs_more_rights(ruling: &StatementDecision) -> bool {
-    needs_main_login(&ruling.facts) && (ruling.facts.has_permanent_ddl() || !uses_temporary(ruling))
+fn needs_more_rights(decision: &StatementDecision) -> bool {
+    needs_main_login(&decision.facts)
+        && (decision.facts.has_permanent_ddl() || !uses_temporary(decision))
 }
 
 /// Starts a move or refuses the statement. Returns `None` if it can continue on the current connection.
 #[inline]
 pub(crate) fn route<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
     let is_on_main = writer(session)?.visit.is_some();
     // A held statement moves when its grant is used.
     let outcome = match (session.admission.is_some(), is_on_main) {
-        (true, _) if matches!(ruling.decision.verdict, Verdict::Hold(_)) => return None,
-        (_, true) => from_main_login(session, ruling, stage, cx),
-        (false, false) if stage == RouteStage::Start => from_writer(session, ruling, cx),
+        (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
+        (_, true) => from_main_login(session, decision, stage, cx),
+        (false, false) if stage == RouteStage::Start => from_writer(session, decision, cx),
         (_, false) => return None,
     };
     match outcome {
@@ -133,14 +134,14 @@ type Routed = Result<bool, (String, &'static str)>;
 
 fn from_writer<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    let facts = &ruling.facts;
-    match &ruling.decision.verdict {
+    let facts = &decision.facts;
+    match &decision.policy.verdict {
         Verdict::Deny(_) => Ok(false),
-        Verdict::Hold(_) if !needs_more_rights(ruling) => Ok(false),
-        Verdict::Hold(_) => check_request(session, ruling, cx),
+        Verdict::Hold(_) if !needs_more_rights(decision) => Ok(false),
+        Verdict::Hold(_) => check_request(session, decision, cx),
         Verdict::Allow => {
             // A plain read may be in an approved file by coincidence, so it does not start a move.
             let may_start_change = || {
@@ -149,7 +150,7 @@ fn from_writer<G: Gate>(
                 (has_place(facts) || (is_open && !leaves_no_work(facts)))
                     && session.follows_changes()
             };
-            let stops = stops_sessions(facts) && ruling.stops.is_none();
+            let stops = stops_sessions(facts) && decision.stops.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
@@ -165,10 +166,10 @@ fn from_writer<G: Gate>(
             }
             let is_free = writer(session).is_some_and(|login| can_move(session, login));
             let moves = is_free
-                && !may_name_temporary(session, ruling)
+                && !may_name_temporary(session, decision)
                 && (stops
-                    || is_lone_maintenance(session, ruling)
-                    || belongs_to_change(session, ruling));
+                    || is_lone_maintenance(session, decision)
+                    || belongs_to_change(session, decision));
             if moves { change_login(session, cx) } else { Ok(false) }
         }
     }
@@ -177,7 +178,7 @@ fn from_writer<G: Gate>(
 /// Refuses a held statement now if no approval could make it run.
 fn check_request<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     cx: &mut StepContext<'_>,
 ) -> Routed {
     if !session.replies.drained(cx) {
@@ -188,11 +189,11 @@ fn check_request<G: Gate>(
     };
     let elsewhere =
         "an approved statement that needs the main login runs on another connection, which has";
-    if may_name_temporary(session, ruling) {
+    if may_name_temporary(session, decision) {
         let next_step = "run it in a new session; if it needs the temporary table, submit both in one file with `writ approvals request`";
         return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
     }
-    if !ruling.facts.executes.is_empty() {
+    if !decision.facts.executes.is_empty() {
         return Err((
             format!("{elsewhere} none of this session's prepared statements"),
             "write out the SQL instead",
@@ -209,17 +210,17 @@ fn check_request<G: Gate>(
 
 fn from_main_login<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    let (facts, verdict) = (&ruling.facts, &ruling.decision.verdict);
+    let (facts, verdict) = (&decision.facts, &decision.policy.verdict);
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
     if (is_allowed
-        && ((is_control(facts) && !shows_setting(ruling))
+        && ((is_control(facts) && !shows_setting(decision))
             || stops_sessions(facts)
-            || is_lone_maintenance(session, ruling)))
+            || is_lone_maintenance(session, decision)))
         || (is_held && stage == RouteStage::Execute)
     {
         return Ok(false);
@@ -229,13 +230,13 @@ fn from_main_login<G: Gate>(
         return Ok(true);
     }
     if (is_held && needs_main_login(facts))
-        || ((is_held || is_allowed) && belongs_to_change(session, ruling))
+        || ((is_held || is_allowed) && belongs_to_change(session, decision))
     {
         return Ok(false);
     }
     // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
     let needs_temporary = session.has_temporary_relations()
-        && (is_within_change(session) || may_name_temporary(session, ruling));
+        && (is_within_change(session) || may_name_temporary(session, decision));
     if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
         let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
         return Err((
@@ -274,23 +275,23 @@ fn change_login<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> 
 #[inline]
 pub(crate) fn is_admitted_at_bind<G: Gate>(
     session: &Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) -> bool {
-    matches!(ruling.decision.verdict, Verdict::Hold(_))
+    matches!(decision.policy.verdict, Verdict::Hold(_))
         && writer(session).is_some_and(|login| {
-            login.visit.is_some() || needs_more_rights(ruling) || session.follows_changes()
+            login.visit.is_some() || needs_more_rights(decision) || session.follows_changes()
         })
 }
 
-/// Returns the transaction's statements if a request for `ruling` has to cover all of them. The flag is true if
+/// Returns the transaction's statements if a request for `decision` has to cover all of them. The flag is true if
 /// the statement cannot run in this transaction even with an approval.
 pub(crate) fn transaction_to_approve<G: Gate>(
     session: &Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) -> (Option<Vec<Arc<StatementDecision>>>, bool) {
     match writer(session) {
         Some(login) if login.visit.is_some() => (login.log.work(), false),
-        Some(login) if needs_more_rights(ruling) => (login.log.work(), !login.log.can_move()),
+        Some(login) if needs_more_rights(decision) => (login.log.work(), !login.log.can_move()),
         Some(_) | None => (None, false),
     }
 }
@@ -300,7 +301,7 @@ pub(crate) fn transaction_to_approve<G: Gate>(
 pub(crate) fn sealed_on_its_login<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     protocol: ProtocolKind,
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
@@ -311,10 +312,10 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
         }
         // At Execute the portal exists, and cannot move.
         let is_free = protocol != ProtocolKind::Execute
-            && !may_name_temporary(session, ruling)
+            && !may_name_temporary(session, decision)
             && writer(session).is_some_and(|login| can_move(session, login));
         let is_of_change = held.asked == HoldKind::Approved && held.template().is_none();
-        let is_needed = needs_more_rights(ruling);
+        let is_needed = needs_more_rights(decision);
         if is_free
             && (is_needed || (is_of_change && session.apart.changes.is_granted_on_main_login()))
         {
@@ -326,10 +327,10 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
         }
     }
     // C4: the names were resolved on another connection when the statement was approved.
-    let is_same =
-        held.ruling.sent() == ruling.sent() && held.ruling.decision.rules == ruling.decision.rules;
+    let is_same = held.decision.sent() == decision.sent()
+        && held.decision.policy.rules == decision.policy.rules;
     if !is_same && writer(session).is_some_and(|login| login.visit.is_some()) {
         return Some(Err(DIFFERS.to_owned()));
     }
-    session.sealed(&mut held.seal, ruling, protocol, cx)
+    session.sealed(&mut held.seal, decision, protocol, cx)
 }

@@ -54,9 +54,9 @@ fn only_sets_literals(words: &str) -> bool {
 }
 
 impl TransactionLog {
-    pub(super) fn push(&mut self, ruling: &Arc<StatementDecision>) {
+    pub(super) fn push(&mut self, decision: &Arc<StatementDecision>) {
         match self.statements.len() < STATEMENTS_MAX {
-            true => self.statements.push(Arc::clone(ruling)),
+            true => self.statements.push(Arc::clone(decision)),
             false => self.is_incomplete = true,
         }
     }
@@ -96,14 +96,14 @@ impl TransactionLog {
     /// one of them is not known, depends on data or parameters, or cannot be sent in every encoding.
     pub(super) fn replay(&self) -> Option<Vec<String>> {
         let mut found = Vec::new();
-        for ruling in &self.statements {
-            let facts = &ruling.facts;
+        for decision in &self.statements {
+            let facts = &decision.facts;
             let calls_set_config = facts.functions.contains(SET_CONFIG);
             let controls = [StatementKind::Set, StatementKind::Transaction];
             if !calls_set_config && !controls.iter().any(|kind| facts.kinds.contains(kind)) {
                 continue;
             }
-            let text = std::str::from_utf8(ruling.sent()).ok()?;
+            let text = std::str::from_utf8(decision.sent()).ok()?;
             for one in writ_sql::written(text).ok()? {
                 let words = one.words.to_ascii_lowercase();
                 let is_repeated = match words.split('\0').collect::<Vec<_>>().as_slice() {

@@ -39,25 +39,25 @@ impl<G: Gate> Session<G> {
     /// mask. `bind` has the statement's formats and values.
     pub(crate) fn tell_written_back(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         bind: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        if ruling.rewritten.is_none() && ruling.written_back.is_empty() {
+        if decision.rewritten.is_none() && decision.written_back.is_empty() {
             return;
         }
-        if ruling.reads_masks() {
-            self.tell_masks_stored(ruling, cx);
-            self.tell_computed_on_masks(ruling, cx);
+        if decision.reads_masks() {
+            self.tell_masks_stored(decision, cx);
+            self.tell_computed_on_masks(decision, cx);
         }
-        if ruling.written_back.is_empty() {
+        if decision.written_back.is_empty() {
             return;
         }
         let mut values = Vec::new();
         frame::walk_values(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
         let back: Vec<&MaskWriteBack> =
-            ruling.written_back.iter().filter(|back| values.is_mask(back)).collect();
+            decision.written_back.iter().filter(|back| values.is_mask(back)).collect();
         let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
         if left.is_empty() {
@@ -75,12 +75,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Warns the client if masked values are written to a table or a dump.
-    fn tell_masks_stored(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+    fn tell_masks_stored(&mut self, decision: &StatementDecision, cx: &mut StepContext<'_>) {
         let dumps = || {
-            let copies = ruling.facts.kinds.contains(&StatementKind::CopyOut);
+            let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
             copies && self.recorder.profile.application_name == DUMP
         };
-        let (what, hint) = if works_on_masks(ruling) {
+        let (what, hint) = if works_on_masks(decision) {
             (
                 "the statement operates on masked values, not on the real ones",
                 "have someone with unmasked access run it",
@@ -93,9 +93,10 @@ impl<G: Gate> Session<G> {
         } else {
             return;
         };
-        let read = ruling.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
+        let read =
+            decision.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
         // `excluded.column` counts as a read, but it is the client's own value.
-        if ruling.facts.rows.upserts && read.clone().next().is_none() {
+        if decision.facts.rows.upserts && read.clone().next().is_none() {
             return;
         }
         let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
@@ -111,10 +112,10 @@ impl<G: Gate> Session<G> {
     }
 
     /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
-    fn tell_computed_on_masks(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+    fn tell_computed_on_masks(&mut self, decision: &StatementDecision, cx: &mut StepContext<'_>) {
         // Writes already get a notice every time.
         let Some(columns) =
-            ruling.masking.computed_on.as_deref().filter(|_| !works_on_masks(ruling))
+            decision.masking.computed_on.as_deref().filter(|_| !works_on_masks(decision))
         else {
             return;
         };

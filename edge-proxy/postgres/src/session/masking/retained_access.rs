@@ -28,7 +28,7 @@ pub(crate) struct RetainedData {
 
 #[derive(Debug)]
 struct OpenCursor {
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     columns: Vec<RetainedColumn>,
     stamp: DecisionVersion,
     hold: bool,
@@ -39,7 +39,7 @@ struct OpenCursor {
 impl OpenCursor {
     /// Returns true if the cursor can still run user-defined functions.
     fn runs_users_code(&self) -> bool {
-        !self.made && self.ruling.facts.runs_users_code()
+        !self.made && self.decision.facts.runs_users_code()
     }
 }
 
@@ -115,12 +115,12 @@ impl<G: Gate> Session<G> {
 
     /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
     /// relation.
-    pub(crate) fn note_taken(&mut self, ruling: &Arc<StatementDecision>) {
-        let facts = &ruling.facts;
+    pub(crate) fn note_taken(&mut self, decision: &Arc<StatementDecision>) {
+        let facts = &decision.facts;
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
-                ruling: Arc::clone(ruling),
+                decision: Arc::clone(decision),
                 columns: self.gate.columns_taken(facts),
                 stamp: self.gate.stamp(),
                 hold: *hold,
@@ -148,15 +148,15 @@ impl<G: Gate> Session<G> {
     /// functions may no longer run.
     pub(crate) fn fetches_outdated(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &StepContext<'_>,
     ) -> Option<Arc<StatementDecision>> {
         let stamp = self.gate.stamp();
-        let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd)
-            && !(ruling.facts.statements == 1
-                && ruling.facts.session.contains(&SessionEffect::Undo))
+        let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
+            && !(decision.facts.statements == 1
+                && decision.facts.session.contains(&SessionEffect::Undo))
             && self.replies.transaction != TransactionStatus::Failed;
-        let run = self.screening.taken().map(|taken| taken.run_by(&ruling.facts, ends));
+        let run = self.screening.taken().map(|taken| taken.run_by(&decision.facts, ends));
         for name in run.unwrap_or_default() {
             let known = self.screening.taken().and_then(|taken| taken.cursors.get_mut(&name));
             let Some(known) = known else { continue };
@@ -164,11 +164,11 @@ impl<G: Gate> Session<G> {
             // At the limit, further cursors with this name were not tracked.
             let mut outdated = known.len() >= SQL_PREPARED_MAX;
             for opened in known.iter_mut().filter(|opened| opened.stamp != stamp) {
-                let before = Arc::clone(&opened.ruling);
-                let now = self.gate.rule_execute(ruling, &[Some(Arc::clone(&before))], cx.now);
-                let denied = match now.decision.verdict {
+                let before = Arc::clone(&opened.decision);
+                let now = self.gate.rule_execute(decision, &[Some(Arc::clone(&before))], cx.now);
+                let denied = match now.policy.verdict {
                     Verdict::Allow => false,
-                    Verdict::Hold(_) => matches!(before.decision.verdict, Verdict::Allow),
+                    Verdict::Hold(_) => matches!(before.policy.verdict, Verdict::Allow),
                     Verdict::Deny(_) => true,
                 };
                 let narrower = opened.columns.iter().any(|column| self.gate.is_narrower(column));

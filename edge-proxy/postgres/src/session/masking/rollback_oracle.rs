@@ -63,16 +63,16 @@ fn says_changes(tag: &[u8]) -> bool {
 /// Returns the number of values that a statement tests with ON CONFLICT on a masked key. The result
 /// reveals whether each one exists.
 #[inline]
-fn offered(ruling: &StatementDecision) -> u64 {
-    if ruling.frees_keys && ruling.facts.rows.upserts { ruling.tries.into() } else { 0 }
+fn offered(decision: &StatementDecision) -> u64 {
+    if decision.frees_keys && decision.facts.rows.upserts { decision.tries.into() } else { 0 }
 }
 
 impl<G: Gate> Session<G> {
     /// Charges the guesses that a statement makes whether or not it commits. They are charged before it is forwarded, so the
     /// principal's other sessions see them while its transaction is open.
     #[inline]
-    pub(crate) fn charge_offered(&self, ruling: &StatementDecision, cx: &StepContext<'_>) {
-        self.charge_bits(offered(ruling), cx);
+    pub(crate) fn charge_offered(&self, decision: &StatementDecision, cx: &StepContext<'_>) {
+        self.charge_bits(offered(decision), cx);
     }
 
     #[inline]
@@ -86,24 +86,25 @@ impl<G: Gate> Session<G> {
     /// that could reveal the results of guesses.
     pub(crate) fn guessed_enough(
         &self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
         // changes.
-        let looks = ruling.reads_masks() && ruling.facts.kinds.contains(&StatementKind::Explain);
-        if ruling.guesses == 0 && !looks {
+        let looks =
+            decision.reads_masks() && decision.facts.kinds.contains(&StatementKind::Explain);
+        if decision.guesses == 0 && !looks {
             return None;
         }
-        let bits = self.gate.bits_left(&ruling.decision.limits, cx.now)?;
+        let bits = self.gate.bits_left(&decision.policy.limits, cx.now)?;
         let enough = if looks {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
             bits.left > self.guesses.open.into()
         } else {
             // A rollback inside a query string is known only after the whole string has run.
-            let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd);
-            let least = offered(ruling).max(1);
-            bits.left >= if ends { u64::from(ruling.facts.statements).max(least) } else { least }
+            let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd);
+            let least = offered(decision).max(1);
+            bits.left >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
         };
         if enough {
             return None;
@@ -116,25 +117,25 @@ impl<G: Gate> Session<G> {
             ),
             "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
-        message.detail = detail(ruling, None);
+        message.detail = detail(decision, None);
         Some(message)
     }
 
     /// Returns true if a change must wait for those in flight, because rolling them back could
     /// exhaust the budget.
-    pub(crate) fn guesses_ahead(&self, ruling: &StatementDecision, cx: &StepContext<'_>) -> bool {
-        if ruling.guesses == 0 {
+    pub(crate) fn guesses_ahead(&self, decision: &StatementDecision, cx: &StepContext<'_>) -> bool {
+        if decision.guesses == 0 {
             return false;
         }
         let ahead = self.guesses_running();
         ahead > 0
-            && self.gate.bits_left(&ruling.decision.limits, cx.now).is_some_and(|b| ahead >= b.left)
+            && self.gate.bits_left(&decision.policy.limits, cx.now).is_some_and(|b| ahead >= b.left)
     }
 
     fn guesses_running(&self) -> u64 {
         let running = self.replies.pending.iter().map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
-                run.ruling.guesses
+                run.decision.guesses
             }
             _ => 0,
         });
@@ -154,16 +155,16 @@ impl<G: Gate> Session<G> {
         else {
             return;
         };
-        if run.ruling.frees_keys {
-            let freed = match says_changes(tag) && !run.ruling.facts.uncounted_changes {
+        if run.decision.frees_keys {
+            let freed = match says_changes(tag) && !run.decision.facts.uncounted_changes {
                 true => rows_affected(tag),
                 false => rows_affected(tag).max(UNCOUNTED_ROWS),
             };
-            self.charge_bits(freed.saturating_sub(offered(&run.ruling)), cx);
+            self.charge_bits(freed.saturating_sub(offered(&run.decision)), cx);
         }
-        let bits = u64::from(run.ruling.guesses);
+        let bits = u64::from(run.decision.guesses);
         if bits > 0 {
-            let uncounted = if run.ruling.facts.uncounted_changes { UNCOUNTED_ROWS } else { 1 };
+            let uncounted = if run.decision.facts.uncounted_changes { UNCOUNTED_ROWS } else { 1 };
             let rows = rows_affected(tag).max(uncounted);
             self.guesses.add(bits.saturating_mul(rows));
         }
@@ -173,7 +174,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn note_guess_paused(&self, cx: &StepContext<'_>) {
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
             self.replies.pending.front()
-            && run.ruling.frees_keys
+            && run.decision.frees_keys
         {
             self.charge_bits(UNCOUNTED_ROWS, cx);
         }
@@ -187,9 +188,9 @@ impl<G: Gate> Session<G> {
             self.replies.pending.front()
             && run.refusal.is_none()
         {
-            let (guesses, tries) = (run.ruling.guesses, run.ruling.tries);
+            let (guesses, tries) = (run.decision.guesses, run.decision.tries);
             let bits = u64::from(guesses).saturating_mul(tries.into());
-            self.guesses.add(bits.saturating_sub(offered(&run.ruling)));
+            self.guesses.add(bits.saturating_sub(offered(&run.decision)));
         }
         self.guesses.undone = true;
     }

@@ -20,7 +20,7 @@ const WRITE_GRACE: DurationMs = DurationMs(250);
 pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<DurationMs> {
     let left = WRITE_GRACE.0.checked_sub(now.since(session.running_since()?).0)?;
     let mut running =
-        session.replies.pending.iter().filter_map(PendingReply::run).map(|run| &run.ruling);
+        session.replies.pending.iter().filter_map(PendingReply::run).map(|run| &run.decision);
     running
         .all(|it| {
             it.facts.may_write() && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
@@ -32,7 +32,7 @@ pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<Dura
 /// forwarded. The caller cancels the statement, and ends the session.
 pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Option<String> {
     let running = session.replies.pending.iter().filter_map(PendingReply::run);
-    let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.ruling));
+    let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
     let running: Vec<Arc<StatementDecision>> = running.collect();
     if running.is_empty() {
         return None;
@@ -52,7 +52,7 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     let is_lost = |before: &Arc<StatementDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.
         let now = session.gate.rule_execute(before, &[], cx.now);
-        let is_denied = matches!(now.decision.verdict, Verdict::Deny(_));
+        let is_denied = matches!(now.policy.verdict, Verdict::Deny(_));
         (is_denied && now.sqlstate != sqlstate::UNAVAILABLE)
             || (!before.facts.cursors.is_empty() && session.fetches_outdated(before, cx).is_some())
             || statements_run_by(session, before)

@@ -37,13 +37,13 @@ fn looks_screened(value: &[u8]) -> bool {
 
 /// Returns true if a value that can reach one of the screened `columns` looks screened.
 #[cold]
-fn writes_screened_text(ruling: &StatementDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
+fn writes_screened_text(decision: &StatementDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
     // Most updates end here, before their SQL is scanned.
     let may_have = |bytes: &[u8]| {
         bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
     };
-    let text = String::from_utf8_lossy(&ruling.text);
-    if !(may_have(&ruling.text) || may_have(bind)) || text.contains(VERBATIM) {
+    let text = String::from_utf8_lossy(&decision.text);
+    if !(may_have(&decision.text) || may_have(bind)) || text.contains(VERBATIM) {
         return false;
     }
     let mut parameters = Vec::new();
@@ -54,7 +54,7 @@ fn writes_screened_text(ruling: &StatementDecision, columns: &[ColumnRef], bind:
         let value = parameter.unwrap_or(given.token.as_bytes());
         // A column's mask can look the same. The rewrite keeps that column's value.
         let may_be_mask = || {
-            ruling.touched.iter().any(|it| it.written && !it.tag.is_empty())
+            decision.touched.iter().any(|it| it.written && !it.tag.is_empty())
                 && !(value.iter().any(|it| b" {".contains(it))
                     && value.iter().any(u8::is_ascii_alphabetic))
         };
@@ -71,11 +71,11 @@ fn writes_screened_text(ruling: &StatementDecision, columns: &[ColumnRef], bind:
 #[inline]
 pub(in crate::session) fn refusal<G: Gate>(
     session: &mut Session<G>,
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
     bind: &[u8],
 ) -> Option<LimitCheck> {
-    let columns = ruling.masking.replaces_screened.as_deref()?;
-    writes_screened_text(ruling, columns, bind).then(|| {
+    let columns = decision.masking.replaces_screened.as_deref()?;
+    writes_screened_text(decision, columns, bind).then(|| {
         LimitCheck::Refused(session.gate.refuse(
             sqlstate::REFUSED,
             "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",

@@ -56,13 +56,13 @@ impl ScreeningState {
 
 impl<G: Gate> Session<G> {
     /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
-    pub(crate) fn screen_of(&self, ruling: &StatementDecision) -> Option<Arc<ScreeningRules>> {
-        if ruling.screen.is_some() {
-            return ruling.screen.clone();
+    pub(crate) fn screen_of(&self, decision: &StatementDecision) -> Option<Arc<ScreeningRules>> {
+        if decision.screen.is_some() {
+            return decision.screen.clone();
         }
         let fetches = |cursor: &CursorUse| matches!(cursor, CursorUse::Fetch(_));
         let kept = self.screening.kept.as_deref()?;
-        let fetched = kept.cursors.as_ref().filter(|_| ruling.facts.cursors.iter().any(fetches));
+        let fetched = kept.cursors.as_ref().filter(|_| decision.facts.cursors.iter().any(fetches));
         fetched.or(kept.stored.as_ref()).map(Arc::clone)
     }
 
@@ -73,7 +73,7 @@ impl<G: Gate> Session<G> {
         }
         match self.replies.pending.front() {
             Some(PendingReply::Query(run) | PendingReply::Execute(run)) => {
-                self.screen_of(&run.ruling)
+                self.screen_of(&run.decision)
             }
             _ => None,
         }
@@ -99,11 +99,11 @@ impl<G: Gate> Session<G> {
 
     /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
     /// are screened when they are read later.
-    pub(crate) fn note_screened(&mut self, ruling: &StatementDecision) {
-        let Some(screen) = ruling.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
+    pub(crate) fn note_screened(&mut self, decision: &StatementDecision) {
+        let Some(screen) = decision.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
             return;
         };
-        let facts = &ruling.facts;
+        let facts = &decision.facts;
         let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
         if facts.cursors.iter().any(declares) {
             add(&mut self.screening.kept.get_or_insert_default().cursors, screen);
@@ -117,10 +117,10 @@ impl<G: Gate> Session<G> {
     pub(crate) fn describe_screened(
         &mut self,
         portal: &[u8],
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         cx: &mut StepContext<'_>,
     ) {
-        if self.screen_of(ruling).is_some() {
+        if self.screen_of(decision).is_some() {
             write::describe_portal(portal, cx.out.control());
             self.replies.pending.push_back(PendingReply::Description);
         }

@@ -48,7 +48,7 @@ const WITHOUT_VALUES: [&[u8]; 9] =
 fn may_quote_masked<G: Gate>(session: &Session<G>) -> bool {
     let front = session.replies.pending.front().and_then(PendingReply::run);
     let maintains = front.is_some_and(|run| {
-        run.ruling.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
+        run.decision.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
     });
     (maintains || (front.is_some() && session.ddl_race.has_lost_race))
         && session.gate.hides_values()
@@ -146,7 +146,7 @@ impl<G: Gate> Session<G> {
 
     fn is_screened(&self) -> bool {
         let front = self.replies.pending.front().and_then(PendingReply::run);
-        front.is_some_and(|run| run.ruling.screen.is_some())
+        front.is_some_and(|run| run.decision.screen.is_some())
     }
 
     /// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
@@ -156,7 +156,8 @@ impl<G: Gate> Session<G> {
             settings.iter().any(|setting| setting.as_bytes() == name)
         };
         let front = self.replies.pending.front().and_then(PendingReply::run);
-        if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.ruling.facts.settings))
+        if !FREE_SETTINGS.contains(&name)
+            || front.is_none_or(|run| own(&run.decision.facts.settings))
         {
             return None;
         }

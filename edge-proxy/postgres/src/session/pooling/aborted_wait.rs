@@ -138,7 +138,7 @@ impl<G: Gate> Session<G> {
         let body = frame::body(whole);
         let mut rule = |text: &[u8]| self.gate.rule(text, cx.now);
         let mut types = None;
-        let (ruling, protocol, bind) = match tag {
+        let (decision, protocol, bind) = match tag {
             b'Q' => (frame::query_text(body).map(&mut rule), ProtocolKind::Simple, None),
             b'P' => {
                 let parts = frame::parse(body);
@@ -148,9 +148,9 @@ impl<G: Gate> Session<G> {
                 let parts = frame::bind(body);
                 let bound =
                     parts.as_ref().and_then(|parts| self.prepared.statements.get(parts.statement));
-                let ruling = bound.map(|prepared| Arc::clone(&prepared.ruling));
+                let decision = bound.map(|prepared| Arc::clone(&prepared.decision));
                 types = bound.map(|prepared| Arc::clone(prepared.known_types()));
-                (ruling, ProtocolKind::Execute, parts.map(|parts| parts.tail))
+                (decision, ProtocolKind::Execute, parts.map(|parts| parts.tail))
             }
             b'E' => (None, ProtocolKind::Execute, None),
             b'F' => (None, ProtocolKind::FunctionCall, None),
@@ -158,13 +158,13 @@ impl<G: Gate> Session<G> {
             _ => return None,
         };
         let message = not_run(code);
-        let ruling: Arc<StatementDecision> =
-            ruling.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
+        let decision: Arc<StatementDecision> =
+            decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
         let number = self.recorder.next_number();
         let told = message.clone();
         let types = types.as_deref().unwrap_or_default();
         let bind = bind.map(|tail| BindParameters { tail, types });
-        let admit = self.withhold(number, &ruling, protocol, bind, None, told, cx);
+        let admit = self.withhold(number, &decision, protocol, bind, None, told, cx);
         if let AdmissionOutcome::Refuse(run) = admit {
             self.finish(&run, true, cx);
         }

@@ -34,7 +34,7 @@ const NOTHING_NAME: &[u8] = b"writ_nothing";
 /// A prepared statement as it exists on a connection.
 #[derive(Debug, Clone)]
 struct BackendStatement {
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     types: Arc<[u8]>,
 }
 
@@ -55,9 +55,10 @@ impl BackendStatements {
         self.statements.len() > BACKEND_STATEMENTS_MAX
     }
 
-    fn has(&self, name: &[u8], ruling: &Arc<StatementDecision>, types: &[u8]) -> bool {
+    fn has(&self, name: &[u8], decision: &Arc<StatementDecision>, types: &[u8]) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
-        let same = Arc::ptr_eq(&known.ruling, ruling) || known.ruling.sent() == ruling.sent();
+        let same =
+            Arc::ptr_eq(&known.decision, decision) || known.decision.sent() == decision.sent();
         same && *known.types == *types
     }
 
@@ -65,14 +66,14 @@ impl BackendStatements {
     /// own.
     fn has_other(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
         self.statements.contains_key(name)
-            && !own.is_some_and(|own| self.has(name, &own.ruling, &own.types))
+            && !own.is_some_and(|own| self.has(name, &own.decision, &own.types))
     }
 
     /// Returns true if the connection has this statement with the same SQL, facts and types, so
     /// that another Parse would give the same result.
     fn has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
-        let (known_of, own) = (&known.ruling, &prepared.ruling);
+        let (known_of, own) = (&known.decision, &prepared.decision);
         let same = Arc::ptr_eq(known_of, own)
             || (known_of.sent() == own.sent() && known_of.facts == own.facts);
         same && known.types == prepared.types
@@ -125,7 +126,7 @@ impl ConnectionLease {
         let lease = std::mem::replace(self, Self::Changing);
         let Self::Own = lease else { return lease };
         let known = |it: &PreparedStatement| BackendStatement {
-            ruling: Arc::clone(&it.ruling),
+            decision: Arc::clone(&it.decision),
             types: Arc::clone(&it.types),
         };
         let statements =
@@ -281,7 +282,7 @@ impl<G: Gate> Session<G> {
             ConnectionLease::Own => true,
             ConnectionLease::None { .. } | ConnectionLease::Changing => false,
             ConnectionLease::Shared { backend, .. } => {
-                backend.has(name, &prepared.ruling, &prepared.types)
+                backend.has(name, &prepared.decision, &prepared.types)
             }
         }
     }
@@ -323,9 +324,9 @@ impl<G: Gate> Session<G> {
         match prepared {
             // The name stays unknown, because the Close has not been answered yet.
             None => backend.statements.insert(name.into(), None),
-            Some(PreparedStatement { ruling, types, .. }) => {
+            Some(PreparedStatement { decision, types, .. }) => {
                 let known =
-                    BackendStatement { ruling: Arc::clone(ruling), types: Arc::clone(types) };
+                    BackendStatement { decision: Arc::clone(decision), types: Arc::clone(types) };
                 backend.statements.insert(name.into(), Some(known))
             }
         };
@@ -339,7 +340,7 @@ impl<G: Gate> Session<G> {
         undo: UndoRecord,
         cx: &mut StepContext<'_>,
     ) {
-        let text = self.bytes_of(&prepared.ruling);
+        let text = self.bytes_of(&prepared.decision);
         let out = cx.out.statement(Permit::grant());
         write::close(b'S', name, out);
         write::parse(name, text, &prepared.types, out);
@@ -410,7 +411,7 @@ impl<G: Gate> Session<G> {
     /// must wait for its reply.
     pub(crate) fn awaits_deallocate(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
         let drops = |run: &RunningStatement| {
-            let names = &run.ruling.facts.deallocates;
+            let names = &run.decision.facts.deallocates;
             names.iter().any(|dropped| dropped.as_ref().is_none_or(|n| n.as_bytes() == name))
         };
         let awaits =

@@ -27,17 +27,17 @@ fn only_sets(facts: &StatementFacts) -> bool {
 #[cold]
 fn decide(
     gate: &mut impl Gate,
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     parameters: ParameterValues,
     now: Timestamp,
 ) -> Arc<StatementDecision> {
-    match only_sets(&ruling.facts) {
+    match only_sets(&decision.facts) {
         true => gate.rule_with(
-            &ruling.text,
+            &decision.text,
             StatementHints { parameters, ..StatementHints::default() },
             now,
         ),
-        false => ruling,
+        false => decision,
     }
 }
 
@@ -45,32 +45,32 @@ fn decide(
 #[inline]
 pub(crate) fn provisional(
     gate: &mut impl Gate,
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     now: Timestamp,
 ) -> Arc<StatementDecision> {
-    match ruling.decision.verdict {
-        Verdict::Deny(_) => decide(gate, ruling, ParameterValues::Unbound, now),
-        _ => ruling,
+    match decision.policy.verdict {
+        Verdict::Deny(_) => decide(gate, decision, ParameterValues::Unbound, now),
+        _ => decision,
     }
 }
 
-/// Returns the decision on a statement with the formats and values `bind`, if `ruling` is provisional.
+/// Returns the decision on a statement with the formats and values `bind`, if `decision` is provisional.
 #[inline]
 pub(crate) fn bound(
     gate: &mut impl Gate,
-    ruling: &Arc<StatementDecision>,
+    decision: &Arc<StatementDecision>,
     bind: &[u8],
     now: Timestamp,
 ) -> Option<Arc<StatementDecision>> {
-    if ruling.facts.settings.is_empty() || !ruling.facts.settings.contains(UNBOUND_SETTING) {
+    if decision.facts.settings.is_empty() || !decision.facts.settings.contains(UNBOUND_SETTING) {
         return None;
     }
     let mut names = Vec::new();
     frame::walk_values(bind, |_, value| names.push(value.and_then(writ_sql::setting_name)));
     let hints =
         StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
-    let bound = gate.rule_with(&ruling.text, hints, now);
-    if matches!(bound.decision.verdict, Verdict::Deny(_)) || bound.sent() == ruling.sent() {
+    let bound = gate.rule_with(&decision.text, hints, now);
+    if matches!(bound.policy.verdict, Verdict::Deny(_)) || bound.sent() == decision.sent() {
         return Some(bound);
     }
     let what = "the statement must be rewritten for this setting, but is already prepared";
@@ -83,11 +83,11 @@ pub(crate) fn bound(
 pub(crate) fn note_values<G: Gate>(
     session: &mut Session<G>,
     portal: &[u8],
-    ruling: &StatementDecision,
+    decision: &StatementDecision,
 ) {
     let Some(portal) = session.prepared.portals.get(portal) else { return };
     let bind =
         BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
-    let values = ApproverView::new(b"", &[], bind, ruling.redact_binds).values;
-    session.apart.changes.otherwise.note_values(&ruling.text, &values);
+    let values = ApproverView::new(b"", &[], bind, decision.redact_binds).values;
+    session.apart.changes.otherwise.note_values(&decision.text, &values);
 }

@@ -203,7 +203,7 @@ impl<G: Gate> Session<G> {
     fn oversize(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<usize> {
         let limit = client_message_bytes_max(header.tag);
         let total = header.total;
-        let ruling = if total > limit {
+        let decision = if total > limit {
             self.gate.refuse(
                 sqlstate::TOO_LARGE,
                 &format!("a message of {total} bytes is over the limit of {limit}"),
@@ -216,14 +216,14 @@ impl<G: Gate> Session<G> {
                 "try again in a moment, split the statement, or load the data with COPY",
             )
         };
-        self.refuse_frame(header, &ruling, cx)
+        self.refuse_frame(header, &decision, cx)
     }
 
     /// Refuses a message in order, without parsing it.
     pub(crate) fn refuse_frame(
         &mut self,
         header: FrameHeader,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
         let (simple, protocol) = match header.tag {
@@ -239,7 +239,7 @@ impl<G: Gate> Session<G> {
         if simple && !self.replies.drained(cx) {
             return None;
         }
-        match self.admit(ruling, protocol, None, cx) {
+        match self.admit(decision, protocol, None, cx) {
             AdmissionOutcome::Refuse(run) => self.send_refused(header.tag, run, cx),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
         }
@@ -267,33 +267,33 @@ impl<G: Gate> Session<G> {
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<StatementDecision>> {
-        let ruling = self.rule_text(text, cx)?;
-        if let Some(refused) = self.unwritable(&ruling) {
+        let decision = self.rule_text(text, cx)?;
+        if let Some(refused) = self.unwritable(&decision) {
             return Some(refused);
         }
-        if self.uncertain_order(&ruling) && self.gate.deployment().is_none() {
+        if self.uncertain_order(&decision) && self.gate.deployment().is_none() {
             return Some(self.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string both uses names and ends a transaction that changed name resolution",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        if let Some(refused) = self.runs_past_changes(&ruling.facts)
+        if let Some(refused) = self.runs_past_changes(&decision.facts)
             && self.gate.deployment().is_none()
         {
             return Some(refused);
         }
-        if let Some(refused) = self.fetches_bound(&ruling.facts) {
+        if let Some(refused) = self.fetches_bound(&decision.facts) {
             return if self.replies.awaits_end_of_portals(0, cx) { None } else { Some(refused) };
         }
-        if self.asks_of_another(&ruling.facts) {
+        if self.asks_of_another(&decision.facts) {
             return Some(self.gate.refuse(
                 sqlstate::REFUSED,
                 "connections are pooled, so the last value of a sequence may belong to another session",
                 "use RETURNING, or read the value in the transaction that generated it",
             ));
         }
-        self.with_executed(ruling, cx)
+        self.with_executed(decision, cx)
     }
 
     /// Decides previously decided SQL again under the latest configuration.
@@ -302,32 +302,32 @@ impl<G: Gate> Session<G> {
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<StatementDecision>> {
-        let ruling = self.rule_text(text, cx)?;
-        self.with_executed(ruling, cx)
+        let decision = self.rule_text(text, cx)?;
+        self.with_executed(decision, cx)
     }
 
     /// Combines a decision with the current decisions on the prepared statements that it executes.
     fn with_executed(
         &mut self,
-        ruling: Arc<StatementDecision>,
+        decision: Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<StatementDecision>> {
         if self.screening.taken().is_some() {
             if self.ends_with_stored(cx) {
                 return None;
             }
-            if let Some(refused) = self.fetches_outdated(&ruling, cx) {
+            if let Some(refused) = self.fetches_outdated(&decision, cx) {
                 return Some(refused);
             }
         }
-        if ruling.facts.executes.is_empty() {
-            return Some(ruling);
+        if decision.facts.executes.is_empty() {
+            return Some(decision);
         }
         let mut prepared = Vec::new();
-        for name in &ruling.facts.executes {
-            prepared.extend(self.executed_rulings(name.as_bytes(), cx)?);
+        for name in &decision.facts.executes {
+            prepared.extend(self.executed_decisions(name.as_bytes(), cx)?);
         }
-        Some(self.gate.rule_execute(&ruling, &prepared, cx.now))
+        Some(self.gate.rule_execute(&decision, &prepared, cx.now))
     }
 
     /// Loads the latest configuration. Ends the session and returns false if the principal has lost
@@ -356,8 +356,8 @@ impl<G: Gate> Session<G> {
     /// Returns true if one query string both uses names and ends a transaction in which earlier
     /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
     /// the string itself.
-    fn uncertain_order(&self, ruling: &StatementDecision) -> bool {
-        let facts = &ruling.facts;
+    fn uncertain_order(&self, decision: &StatementDecision) -> bool {
+        let facts = &decision.facts;
         let uses_names = !facts.reads.is_empty()
             || !facts.writes.is_empty()
             // The server replans a prepared statement with the names in effect when it runs.
@@ -384,17 +384,17 @@ impl<G: Gate> Session<G> {
     /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
     /// that this session ever prepared under the name, because the success of PREPARE and
     /// DEALLOCATE is not tracked.
-    fn executed_rulings(
+    fn executed_decisions(
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Vec<Option<Arc<StatementDecision>>>> {
         let mut known: Vec<_> = self.prepared.by_sql.get(name).cloned().unwrap_or_default();
-        known.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.ruling)));
+        known.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
         if self.backend_has_other(name) || known.is_empty() || known.len() > SQL_PREPARED_MAX {
             return Some(vec![None]);
         }
-        known.iter().map(|ruling| self.still_valid(ruling, cx)).collect()
+        known.iter().map(|decision| self.still_valid(decision, cx)).collect()
     }
 
     /// Decides the same SQL under the latest configuration. Returns `Some(None)` if the SQL to send
@@ -411,19 +411,19 @@ impl<G: Gate> Session<G> {
     /// Tracks the session state that a forwarded statement may change.
     pub(crate) fn note_effects(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) {
-        let facts = &ruling.facts;
+        let facts = &decision.facts;
         if self.apart.login.is_some() {
-            login_change::note_forwarded(self, ruling, cx);
+            login_change::note_forwarded(self, decision, cx);
         }
         if facts.leaves_nothing() {
             return;
         }
         self.note_late(facts);
         self.note_pin(facts);
-        self.note_change(ruling, cx.now);
+        self.note_change(decision, cx.now);
         // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
@@ -432,7 +432,7 @@ impl<G: Gate> Session<G> {
         if unknown || facts.session.contains(&SessionEffect::Definitions) {
             self.freshness.stale.definitions_changed();
             let ends = unknown || self.replies.transaction != TransactionStatus::Open;
-            self.note_redefinition(ruling, ends, cx);
+            self.note_redefinition(decision, ends, cx);
             if self.has_temporary_relations() {
                 // The name resolution query also reports the code behind temporary relations.
                 self.freshness.stale.names_changed();
@@ -442,17 +442,17 @@ impl<G: Gate> Session<G> {
             self.may_redefine(cx);
             self.freshness.stale.transaction_may_end();
         }
-        self.note_screened(ruling);
-        self.note_taken(ruling);
+        self.note_screened(decision);
+        self.note_taken(decision);
         for cursor in &facts.cursors {
             if let CursorUse::Declare { name, hold } = cursor {
-                self.usage.open_cursor(name.as_bytes(), &ruling.decision.limits, *hold);
+                self.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
             }
         }
         for name in &facts.prepares {
             let known = self.prepared.by_sql.entry(name.as_bytes().into()).or_default();
             if known.len() <= SQL_PREPARED_MAX {
-                known.push(Arc::clone(ruling));
+                known.push(Arc::clone(decision));
             }
         }
         if facts.kinds.contains(&StatementKind::Cursor)

@@ -61,10 +61,10 @@ impl<G: Gate> Session<G> {
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.
     pub(crate) fn unwritable(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
     ) -> Option<Arc<StatementDecision>> {
         let sure =
-            self.server_reads_utf8() || ruling.sent().is_ascii() || ruling.in_ascii().is_some();
+            self.server_reads_utf8() || decision.sent().is_ascii() || decision.in_ascii().is_some();
         (!sure).then(|| {
             self.gate.refuse(
                 sqlstate::REFUSED,
@@ -75,13 +75,13 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns the bytes to send for a decided statement, given the server's current encoding.
-    pub(crate) fn bytes_of<'r>(&self, ruling: &'r StatementDecision) -> &'r [u8] {
-        let sent = ruling.sent();
+    pub(crate) fn bytes_of<'r>(&self, decision: &'r StatementDecision) -> &'r [u8] {
+        let sent = decision.sent();
         if self.server_reads_utf8() || sent.is_ascii() {
             return sent;
         }
         // A statement without an ASCII form was already refused. If not, fail closed.
-        ruling.in_ascii().unwrap_or(write::REFUSED_TEXT)
+        decision.in_ascii().unwrap_or(write::REFUSED_TEXT)
     }
 
     /// Returns true if the server is certain to read a portal or statement name as the edge does.

@@ -20,8 +20,8 @@ impl<G: Gate> Session<G> {
             return self.malformed(b'D', cx);
         };
         if !self.name_is_sure(name) {
-            let ruling = self.unsure_name();
-            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
+            let decision = self.unsure_name();
+            return self.refuse_series(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
             return MessageOutcome::Wait;
@@ -52,8 +52,8 @@ impl<G: Gate> Session<G> {
             return self.malformed(b'C', cx);
         };
         if !self.name_is_sure(name) {
-            let ruling = self.unsure_name();
-            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
+            let decision = self.unsure_name();
+            return self.refuse_series(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
             return MessageOutcome::Wait;

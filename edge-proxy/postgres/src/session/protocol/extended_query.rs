@@ -47,18 +47,18 @@ impl RevalidatedStatement {
     fn omit_masks(&mut self, gate: &mut impl Gate, tail: &[u8], cx: &StepContext<'_>) {
         let prepared = &mut self.prepared;
         let bind = BindParameters { tail, types: prepared.known_types() };
-        let values = omitted_masks::find(&prepared.ruling.written_back, bind);
-        let ruling =
-            omitted_masks::with_values(gate, Arc::clone(&prepared.ruling), &values, cx.now);
-        if !Arc::ptr_eq(&ruling, &prepared.ruling) {
+        let values = omitted_masks::find(&prepared.decision.written_back, bind);
+        let decision =
+            omitted_masks::with_values(gate, Arc::clone(&prepared.decision), &values, cx.now);
+        if !Arc::ptr_eq(&decision, &prepared.decision) {
             // No gate has this stamp, so the next Bind starts from the client's SQL again.
-            (prepared.ruling, prepared.stamp) = (ruling, DecisionVersion(u64::MAX));
+            (prepared.decision, prepared.stamp) = (decision, DecisionVersion(u64::MAX));
             (self.lacks, self.changed) = (true, true);
         }
     }
 
-    fn ruling(&self) -> &Arc<StatementDecision> {
-        self.bound.as_ref().unwrap_or(&self.prepared.ruling)
+    fn decision(&self) -> &Arc<StatementDecision> {
+        self.bound.as_ref().unwrap_or(&self.prepared.decision)
     }
 }
 
@@ -79,7 +79,7 @@ impl<'m> ExecuteMessage<'m> {
 
 /// The decision and bind values for an Execute.
 pub(crate) struct ExecuteDecision {
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     /// The Bind message's formats and values.
     bind: Arc<[u8]>,
     types: Option<Arc<[u8]>>,
@@ -126,17 +126,17 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
-        let ruling = session.rule(self.text, cx)?;
-        Some(Ok(bound_settings::provisional(&mut session.gate, ruling, cx.now)))
+        let decision = session.rule(self.text, cx)?;
+        Some(Ok(bound_settings::provisional(&mut session.gate, decision, cx.now)))
     }
 
     fn bounds(
         &self,
         session: &mut Session<G>,
-        ruling: &mut Arc<StatementDecision>,
+        decision: &mut Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        routing::route(session, ruling, RouteStage::Parse, cx).unwrap_or_else(|| {
+        routing::route(session, decision, RouteStage::Parse, cx).unwrap_or_else(|| {
             session.too_many(session.prepared.statements.len(), "prepared statements")
         })
     }
@@ -144,29 +144,29 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     fn admitted(
         &self,
         session: &mut Session<G>,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<()> {
-        session.admit_prepared(ruling, cx)
+        session.admit_prepared(decision, cx)
     }
 
     fn send(
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (ruling, ()): (Arc<StatementDecision>, ()),
+        (decision, ()): (Arc<StatementDecision>, ()),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         let (types, stamp) = (self.types.into(), session.gate.stamp());
-        let prepared = PreparedStatement { ruling, types, described: None, stamp };
+        let prepared = PreparedStatement { decision, types, described: None, stamp };
         if session.parse_shared(self.name, &prepared, cx) {
             return;
         }
-        if prepared.ruling.changed_sql().is_none() && self.text.is_ascii() {
+        if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
             session.forward(permit, whole, cx);
         } else {
-            let text = session.bytes_of(&prepared.ruling);
+            let text = session.bytes_of(&prepared.decision);
             write::parse(self.name, text, self.types, cx.out.statement(permit));
             session.replies.in_series();
         }
@@ -207,11 +207,11 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
                 Some(session.renewed(self.statement, prepared, cx)?.map(|mut renewed| {
                     renewed.bound = bound_settings::bound(
                         &mut session.gate,
-                        &renewed.prepared.ruling,
+                        &renewed.prepared.decision,
                         self.tail,
                         cx.now,
                     );
-                    if !renewed.prepared.ruling.written_back.is_empty() {
+                    if !renewed.prepared.decision.written_back.is_empty() {
                         renewed.omit_masks(&mut session.gate, self.tail, cx);
                     }
                     renewed
@@ -227,8 +227,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         ruled: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        screened_write_back::refusal(session, ruled.ruling(), self.tail)
-            .or_else(|| routing::route(session, ruled.ruling(), RouteStage::Start, cx))
+        screened_write_back::refusal(session, ruled.decision(), self.tail)
+            .or_else(|| routing::route(session, ruled.decision(), RouteStage::Start, cx))
             .unwrap_or_else(|| session.too_many(session.prepared.portals.len(), "portals"))
     }
 
@@ -239,7 +239,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
         let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
-        session.admit_bound(ruled.ruling(), bind, cx)
+        session.admit_bound(ruled.decision(), bind, cx)
     }
 
     fn send(
@@ -252,9 +252,9 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     ) {
         let is_binary = frame::has_binary(self.tail);
         let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
-        let ruling = session.renew(self.statement, renewed, cx);
+        let decision = session.renew(self.statement, renewed, cx);
         // The server plans the statement now, which may run functions.
-        session.note_pin(&ruling.facts);
+        session.note_pin(&decision.facts);
         session.forward(permit, whole, cx);
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
@@ -264,15 +264,15 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         }
         let (stamp, bind) = (session.gate.stamp(), self.tail.into());
         let names = Arc::clone(session.gate.names());
-        let granted = run.is_some() && matches!(ruling.decision.verdict, Verdict::Hold(_));
+        let granted = run.is_some() && matches!(decision.policy.verdict, Verdict::Hold(_));
         if let Some(run) = run {
             session.note_planned(
                 self.portal,
-                RunningStatement { ruling: Arc::clone(&ruling), ..*run },
+                RunningStatement { decision: Arc::clone(&decision), ..*run },
             );
         }
-        let portal = Portal { ruling, stamp, names, bind, types, granted };
-        session.usage.open_cursor(self.portal, &portal.ruling.decision.limits, false);
+        let portal = Portal { decision, stamp, names, bind, types, granted };
+        session.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
         let undo = session.prepared.set_portal(self.portal, Some(portal));
         session.replies.pending.push_back(PendingReply::Bind(undo));
     }
@@ -309,22 +309,22 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let (bind, types, granted) =
             (Arc::clone(&portal.bind), portal.types.clone(), portal.granted);
         let stands =
-            portal.stamp == session.gate.stamp() && portal.ruling.facts.executes.is_empty();
-        let ruling = match stands {
-            true => Some(Arc::clone(&portal.ruling)),
-            false => session.portal_ruling(&portal.clone(), cx)?,
+            portal.stamp == session.gate.stamp() && portal.decision.facts.executes.is_empty();
+        let decision = match stands {
+            true => Some(Arc::clone(&portal.decision)),
+            false => session.portal_decision(&portal.clone(), cx)?,
         };
-        let Some(ruling) = ruling else {
+        let Some(decision) = decision else {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
-        if let Some(refused) = session.runs_past_changes(&ruling.facts) {
+        if let Some(refused) = session.runs_past_changes(&decision.facts) {
             return Some(Err(refused));
         }
-        match session.fetches_bound(&ruling.facts) {
+        match session.fetches_bound(&decision.facts) {
             Some(_) if session.replies.awaits_end_of_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
-            None => Some(Ok(ExecuteDecision { ruling, bind, types, granted, metered: false })),
+            None => Some(Ok(ExecuteDecision { decision, bind, types, granted, metered: false })),
         }
     }
 
@@ -334,24 +334,24 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ruled: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        if let Some(check) = routing::route(session, &ruled.ruling, RouteStage::Execute, cx) {
+        if let Some(check) = routing::route(session, &ruled.decision, RouteStage::Execute, cx) {
             return check;
         }
-        let (facts, decision) = (&ruled.ruling.facts, &ruled.ruling.decision);
-        if matches!(decision.verdict, Verdict::Deny(_)) {
+        let (facts, policy) = (&ruled.decision.facts, &ruled.decision.policy);
+        if matches!(policy.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
         }
         // A suspended portal resumes even if its names have been redefined in the meantime.
         let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
         ruled.metered = suspends
-            || session.is_metered(facts, &decision.limits, Some(self.portal))
-            || session.apart.approved.of(&ruled.ruling).is_some();
+            || session.is_metered(facts, &policy.limits, Some(self.portal))
+            || session.apart.approved.of(&ruled.decision).is_some();
         if ruled.metered
-            && let Some((what, next)) = session.unboundable(facts, &decision.limits)
+            && let Some((what, next)) = session.unboundable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
-        match session.runs_behind(&ruled.ruling, ruled.metered, cx) {
+        match session.runs_behind(&ruled.decision, ruled.metered, cx) {
             true => LimitCheck::Wait,
             false => LimitCheck::Kept,
         }
@@ -363,17 +363,17 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ruled: &ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let ExecuteDecision { ruling, bind, types, granted, .. } = ruled;
+        let ExecuteDecision { decision, bind, types, granted, .. } = ruled;
         if session.has_planned()
-            && let Some(planned) = session.take_planned(self.portal, ruling, cx)
+            && let Some(planned) = session.take_planned(self.portal, decision, cx)
         {
             return planned;
         }
         let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
         if *granted {
-            session.admit_continuation(ruling, bind, cx)
+            session.admit_continuation(decision, bind, cx)
         } else {
-            session.admit(ruling, ProtocolKind::Execute, Some(bind), cx)
+            session.admit(decision, ProtocolKind::Execute, Some(bind), cx)
         }
     }
 
@@ -381,30 +381,30 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (ExecuteDecision { ruling, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
+        (ExecuteDecision { decision, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         run.row_limit = self.row_limit;
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.apart.approved.of(&ruling).is_some() {
+        if metered || session.apart.approved.of(&decision).is_some() {
             session.start_meter(&run, Some(self.portal), cx);
             approved_rows::count_before(session, cx);
         }
         if let Some(portal) = session.prepared.portals.get_mut(self.portal) {
-            portal.granted = matches!(ruling.decision.verdict, Verdict::Hold(_));
+            portal.granted = matches!(decision.policy.verdict, Verdict::Hold(_));
         }
-        if !ruling.written_back.is_empty() || ruling.rewritten.is_some() {
+        if !decision.written_back.is_empty() || decision.rewritten.is_some() {
             let portal = session.prepared.portals.get(self.portal);
             let bind = portal.map(|portal| Arc::clone(&portal.bind));
-            session.tell_written_back(&ruling, &bind.unwrap_or_default(), cx);
+            session.tell_written_back(&decision, &bind.unwrap_or_default(), cx);
         }
-        session.describe_screened(self.portal, &ruling, cx);
-        session.vacate_for(&ruling.facts, cx);
+        session.describe_screened(self.portal, &decision, cx);
+        session.vacate_for(&decision.facts, cx);
         session.forward(permit, whole, cx);
-        session.note_effects(&ruling, cx);
-        if !ruling.facts.settings.is_empty() {
-            bound_settings::note_values(session, self.portal, &ruling);
+        session.note_effects(&decision, cx);
+        if !decision.facts.settings.is_empty() {
+            bound_settings::note_values(session, self.portal, &decision);
         }
         session.replies.pending.push_back(PendingReply::Execute(run));
     }
@@ -435,13 +435,13 @@ impl<G: Gate> Session<G> {
     /// because nothing runs before its Execute.
     pub(crate) fn admit_prepared(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<()> {
-        if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
+        if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
             return AdmissionOutcome::Go(Permit::grant(), ());
         }
-        match self.admit(ruling, ProtocolKind::Parse, None, cx) {
+        match self.admit(decision, ProtocolKind::Parse, None, cx) {
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => AdmissionOutcome::Wait,
         }
@@ -451,13 +451,13 @@ impl<G: Gate> Session<G> {
     /// and its rows must not mix with others, or because its admission depends on those replies.
     fn runs_behind(
         &mut self,
-        ruling: &StatementDecision,
+        decision: &StatementDecision,
         metered: bool,
         cx: &mut StepContext<'_>,
     ) -> bool {
         let counts = metered && self.replies.copy_may_come();
         let waits =
-            counts || self.guesses_ahead(ruling, cx) || self.names_unsettled(&ruling.facts, cx);
+            counts || self.guesses_ahead(decision, cx) || self.names_unsettled(&decision.facts, cx);
         if waits {
             self.replies.flush(cx);
         }
@@ -484,17 +484,17 @@ impl<G: Gate> Session<G> {
     ) -> Option<Result<RevalidatedStatement, Arc<StatementDecision>>> {
         let stamp = self.gate.stamp();
         // E1: the target of an EXECUTE can change without a change of configuration.
-        if prepared.stamp == stamp && prepared.ruling.facts.executes.is_empty() {
+        if prepared.stamp == stamp && prepared.decision.facts.executes.is_empty() {
             let lacks = !self.backend_has(name, &prepared);
             return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false, bound: None }));
         }
-        let fresh = self.rule_again(&prepared.ruling.text, cx)?;
+        let fresh = self.rule_again(&prepared.decision.text, cx)?;
         let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
-        if matches!(fresh.decision.verdict, Verdict::Deny(_)) {
+        if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
-        let differs = fresh.sent() != prepared.ruling.sent();
-        let prepared = PreparedStatement { ruling: fresh, stamp, ..prepared };
+        let differs = fresh.sent() != prepared.decision.sent();
+        let prepared = PreparedStatement { decision: fresh, stamp, ..prepared };
         let lacks = differs || !self.backend_has(name, &prepared);
         Some(Ok(RevalidatedStatement { prepared, lacks, changed: true, bound: None }))
     }
@@ -515,14 +515,14 @@ impl<G: Gate> Session<G> {
         if lacks {
             self.prepare_again(name, &prepared, undo, cx);
         }
-        bound.unwrap_or(prepared.ruling)
+        bound.unwrap_or(prepared.decision)
     }
 
     /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
     fn ready_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
-        let ruling =
-            self.prepared.statements.get(name).map(|prepared| Arc::clone(&prepared.ruling));
-        self.ready_to_rule(ruling.as_ref().map(|ruling| &*ruling.text), cx)
+        let decision =
+            self.prepared.statements.get(name).map(|prepared| Arc::clone(&prepared.decision));
+        self.ready_to_rule(decision.as_ref().map(|decision| &*decision.text), cx)
     }
 
     fn unknown_statement(&mut self, name: &[u8]) -> Arc<StatementDecision> {
@@ -565,11 +565,11 @@ impl<G: Gate> Session<G> {
 
     pub(crate) fn refuse_series(
         &mut self,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        if let AdmissionOutcome::Refuse(run) = self.admit(ruling, protocol, None, cx) {
+        if let AdmissionOutcome::Refuse(run) = self.admit(decision, protocol, None, cx) {
             self.send_refused_series(run, cx);
         }
         MessageOutcome::Taken

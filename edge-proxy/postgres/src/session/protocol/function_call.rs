@@ -40,21 +40,21 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     fn bounds(
         &self,
         session: &mut Session<G>,
-        ruling: &mut Arc<StatementDecision>,
+        decision: &mut Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         // A call that would need metering was already refused.
-        routing::route(session, ruling, RouteStage::Start, cx).unwrap_or(LimitCheck::Kept)
+        routing::route(session, decision, RouteStage::Start, cx).unwrap_or(LimitCheck::Kept)
     }
 
     fn admitted(
         &self,
         session: &mut Session<G>,
-        ruling: &Arc<StatementDecision>,
+        decision: &Arc<StatementDecision>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         session.admit(
-            ruling,
+            decision,
             ProtocolKind::FunctionCall,
             Some(BindParameters { tail: &self.tail, types: &[] }),
             cx,
@@ -65,12 +65,12 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (ruling, run): (Arc<StatementDecision>, RunningStatement),
+        (decision, run): (Arc<StatementDecision>, RunningStatement),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         cx.out.statement(permit).extend_from_slice(whole);
-        session.note_effects(&ruling, cx);
+        session.note_effects(&decision, cx);
         session.replies.push_query(run);
     }
 }
@@ -86,12 +86,12 @@ impl<G: Gate> Session<G> {
             let what = "the OID in the fast-path function call is unknown";
             return Some(self.only_by_select(what));
         };
-        let ruling = self.rule_read(text.as_bytes(), cx)?;
+        let decision = self.rule_read(text.as_bytes(), cx)?;
         // Deciding loads the latest catalog, in which the function may have been renamed.
         if self.gate.function_call_text(call.oid, call.arguments) != Some(text) {
             return Some(self.only_by_select("the function was renamed concurrently"));
         }
-        Some(self.as_call(ruling))
+        Some(self.as_call(decision))
     }
 
     pub(crate) fn send_refused_call(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
@@ -100,17 +100,17 @@ impl<G: Gate> Session<G> {
     }
 
     /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
-    fn as_call(&mut self, ruling: Arc<StatementDecision>) -> Arc<StatementDecision> {
-        let decision = &ruling.decision;
-        if matches!(decision.verdict, Verdict::Deny(_)) {
-            return ruling;
+    fn as_call(&mut self, decision: Arc<StatementDecision>) -> Arc<StatementDecision> {
+        let policy = &decision.policy;
+        if matches!(policy.verdict, Verdict::Deny(_)) {
+            return decision;
         }
-        let what = if ruling.rewritten.is_some() || ruling.screen.is_some() {
+        let what = if decision.rewritten.is_some() || decision.screen.is_some() {
             "the result of a fast-path function call cannot be masked"
-        } else if self.is_metered(&ruling.facts, &decision.limits, None) {
+        } else if self.is_metered(&decision.facts, &policy.limits, None) {
             "the result of a fast-path function call cannot be counted against limits"
         } else {
-            return ruling;
+            return decision;
         };
         self.only_by_select(what)
     }

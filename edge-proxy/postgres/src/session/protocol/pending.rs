@@ -125,7 +125,7 @@ impl PendingReply {
     /// Returns true if this message may end the transaction and so drop all portals.
     pub(crate) fn may_end_portals(&self) -> bool {
         let ends = |run: &RunningStatement| {
-            run.ruling.facts.session.contains(&SessionEffect::TransactionEnd)
+            run.decision.facts.session.contains(&SessionEffect::TransactionEnd)
         };
         matches!(self, Self::Sync | Self::Query(_)) || self.run().is_some_and(ends)
     }
@@ -170,7 +170,7 @@ impl PendingReply {
 /// Returns true if the command tag shows that the transaction ended. ROLLBACK TO has the same tag
 /// as ROLLBACK, but keeps older portals.
 fn ends_transaction(run: &RunningStatement) -> bool {
-    let may_be_to = || run.ruling.text.windows(2).any(|two| two.eq_ignore_ascii_case(b"to"));
+    let may_be_to = || run.decision.text.windows(2).any(|two| two.eq_ignore_ascii_case(b"to"));
     match run.tag.as_str() {
         "COMMIT" | "PREPARE TRANSACTION" => true,
         "ROLLBACK" => !may_be_to(),
@@ -238,7 +238,7 @@ impl<G: Gate> Session<G> {
 
     /// Drops all portals if a completed Execute ended their transaction.
     pub(crate) fn note_portals_ended(&mut self, run: &RunningStatement) {
-        let facts = &run.ruling.facts;
+        let facts = &run.decision.facts;
         if facts.session.contains(&SessionEffect::TransactionEnd) && ends_transaction(run) {
             self.prepared.forget_portals(&mut self.replies.pending);
         }

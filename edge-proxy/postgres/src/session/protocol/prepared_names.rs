@@ -11,7 +11,7 @@ use crate::session::PORTAL_NAME_BYTES;
 /// A prepared statement.
 #[derive(Debug, Clone)]
 pub(crate) struct PreparedStatement {
-    pub(crate) ruling: Arc<StatementDecision>,
+    pub(crate) decision: Arc<StatementDecision>,
     /// Parameter types as the client sent them.
     pub(crate) types: Arc<[u8]>,
     /// The types of all parameters, once the server has described them.
@@ -29,7 +29,7 @@ impl PreparedStatement {
 /// A portal created by Bind.
 #[derive(Debug, Clone)]
 pub(crate) struct Portal {
-    pub(crate) ruling: Arc<StatementDecision>,
+    pub(crate) decision: Arc<StatementDecision>,
     pub(crate) stamp: DecisionVersion,
     /// The name resolution state at Bind.
     pub(crate) names: Arc<SessionNames>,

@@ -23,7 +23,7 @@ pub(crate) struct QueryMessage<'m>(pub(crate) &'m [u8]);
 
 /// The decision on a Query, and a flag for metering.
 pub(crate) struct QueryDecision {
-    ruling: Arc<StatementDecision>,
+    decision: Arc<StatementDecision>,
     metered: bool,
 }
 
@@ -46,7 +46,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<QueryDecision, Arc<StatementDecision>>> {
-        session.rule(self.0, cx).map(|ruling| Ok(QueryDecision { ruling, metered: false }))
+        session.rule(self.0, cx).map(|decision| Ok(QueryDecision { decision, metered: false }))
     }
 
     fn bounds(
@@ -55,15 +55,15 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let refusal = screened_write_back::refusal(session, &ruled.ruling, &[]);
+        let refusal = screened_write_back::refusal(session, &ruled.decision, &[]);
         if let Some(check) =
-            refusal.or_else(|| routing::route(session, &ruled.ruling, RouteStage::Start, cx))
+            refusal.or_else(|| routing::route(session, &ruled.decision, RouteStage::Start, cx))
         {
             return check;
         }
-        let decision = &ruled.ruling.decision;
-        let denied = matches!(decision.verdict, Verdict::Deny(_));
-        if !denied && races_with_itself(session, &ruled.ruling) {
+        let policy = &ruled.decision.policy;
+        let denied = matches!(policy.verdict, Verdict::Deny(_));
+        if !denied && races_with_itself(session, &ruled.decision) {
             return LimitCheck::Refused(session.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
@@ -71,12 +71,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             ));
         }
         ruled.metered = !denied
-            && (session.is_metered(&ruled.ruling.facts, &decision.limits, None)
-                || session.apart.approved.of(&ruled.ruling).is_some());
-        match ruled.metered.then(|| session.unwrappable(&ruled.ruling)).flatten() {
+            && (session.is_metered(&ruled.decision.facts, &policy.limits, None)
+                || session.apart.approved.of(&ruled.decision).is_some());
+        match ruled.metered.then(|| session.unwrappable(&ruled.decision)).flatten() {
             Some(refused) => LimitCheck::Refused(refused),
-            None if ruled.metered && matches!(decision.verdict, Verdict::Allow) => {
-                session.seal_for(&ruled.ruling, cx)
+            None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
+                session.seal_for(&ruled.decision, cx)
             }
             None => LimitCheck::Kept,
         }
@@ -88,30 +88,30 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        session.admit(&ruled.ruling, ProtocolKind::Simple, None, cx)
+        session.admit(&ruled.decision, ProtocolKind::Simple, None, cx)
     }
 
     fn send(
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (QueryDecision { ruling, metered }, run): (QueryDecision, RunningStatement),
+        (QueryDecision { decision, metered }, run): (QueryDecision, RunningStatement),
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        session.tell_written_back(&ruling, &[], cx);
+        session.tell_written_back(&decision, &[], cx);
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.apart.approved.of(&ruling).is_some() {
+        if metered || session.apart.approved.of(&decision).is_some() {
             session.start_meter(&run, None, cx);
-            if session.needs_wrap(&ruling.facts) {
+            if session.needs_wrap(&decision.facts) {
                 return session.begin_wrap(permit, run, cx);
             }
             approved_rows::count_before(session, cx);
         }
-        session.vacate_for(&ruling.facts, cx);
+        session.vacate_for(&decision.facts, cx);
         session.note_unnamed_dropped();
-        write::query(session.bytes_of(&ruling), cx.out.statement(permit));
-        session.note_effects(&ruling, cx);
+        write::query(session.bytes_of(&decision), cx.out.statement(permit));
+        session.note_effects(&decision, cx);
         session.replies.push_query(run);
     }
 }
@@ -119,28 +119,31 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 /// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
 /// told from another session's, so the committed change would get an error (E10).
 #[inline]
-fn races_with_itself<G: Gate>(session: &Session<G>, ruling: &StatementDecision) -> bool {
-    let facts = &ruling.facts;
+fn races_with_itself<G: Gate>(session: &Session<G>, decision: &StatementDecision) -> bool {
+    let facts = &decision.facts;
     ends_transactions(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
         && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
         && facts.redefines()
         && session.reads_what_others_define(facts)
-        && writ_sql::may_return_rows(&String::from_utf8_lossy(&ruling.text))
-        && (!is_approved_ddl_under_locks(ruling) || session.gate.calls_user_functions(ruling))
+        && writ_sql::may_return_rows(&String::from_utf8_lossy(&decision.text))
+        && (!is_approved_ddl_under_locks(decision) || session.gate.calls_user_functions(decision))
 }
 
 impl<G: Gate> Session<G> {
     /// Refuses a query whose limits cannot be enforced in this form.
-    fn unwrappable(&mut self, ruling: &StatementDecision) -> Option<Arc<StatementDecision>> {
-        let (what, next) = self.why_unwrappable(ruling)?;
+    fn unwrappable(&mut self, decision: &StatementDecision) -> Option<Arc<StatementDecision>> {
+        let (what, next) = self.why_unwrappable(decision)?;
         Some(self.gate.refuse(sqlstate::REFUSED, what, next))
     }
 
-    fn why_unwrappable(&self, ruling: &StatementDecision) -> Option<(&'static str, &'static str)> {
-        let facts = &ruling.facts;
-        if let Some(why) = self.unboundable(facts, &ruling.decision.limits) {
+    fn why_unwrappable(
+        &self,
+        decision: &StatementDecision,
+    ) -> Option<(&'static str, &'static str)> {
+        let facts = &decision.facts;
+        if let Some(why) = self.unboundable(facts, &decision.policy.limits) {
             return Some(why);
         }
         if self.replies.series_open && self.needs_wrap(facts) {

@@ -354,9 +354,9 @@ impl<G: Gate> Session<G> {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
                     }
-                    self.note_cursors(&run.ruling.facts);
+                    self.note_cursors(&run.decision.facts);
                     self.note_portals_ended(&run);
-                    self.replies.series.note_completed(&run.ruling.facts);
+                    self.replies.series.note_completed(&run.decision.facts);
                     self.finish(&run, false, cx);
                 }
             }
@@ -396,7 +396,7 @@ impl<G: Gate> Session<G> {
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
-                let positions = run.ruling.positions(body);
+                let positions = run.decision.positions(body);
                 self.put_error(whole, body, refusal.as_deref(), positions, cx);
             }
             Some(front) => {
@@ -421,11 +421,11 @@ impl<G: Gate> Session<G> {
     /// Returns how to translate the positions in an error about the front message.
     fn positions_of_front(&self, error: &[u8]) -> ErrorPositions {
         match self.replies.pending.front() {
-            Some(PendingReply::Execute(run)) => run.ruling.positions(error),
+            Some(PendingReply::Execute(run)) => run.decision.positions(error),
             Some(PendingReply::Parse(undo, _)) => undo
                 .statement()
                 .and_then(|name| self.prepared.statements.get(name))
-                .map_or(ErrorPositions::LeftOut, |prepared| prepared.ruling.positions(error)),
+                .map_or(ErrorPositions::LeftOut, |prepared| prepared.decision.positions(error)),
             _ => ErrorPositions::LeftOut,
         }
     }
@@ -531,7 +531,7 @@ impl<G: Gate> Session<G> {
                 {
                     self.put(whole, cx);
                     if run.sqlstate.is_none() {
-                        self.note_cursors(&run.ruling.facts);
+                        self.note_cursors(&run.decision.facts);
                     }
                     self.finish(&run, false, cx);
                 }

@@ -19,9 +19,9 @@ fn labelled(session: &str) -> PolicyGate {
 }
 
 fn sent(gate: &mut PolicyGate, text: &str) -> String {
-    let ruling = gate.rule(text.as_bytes(), NOW);
-    assert_eq!(ruling.decision.verdict, Verdict::Allow, "{text}");
-    String::from_utf8(ruling.sent().to_vec()).expect("UTF-8")
+    let decision = gate.rule(text.as_bytes(), NOW);
+    assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
+    String::from_utf8(decision.sent().to_vec()).expect("UTF-8")
 }
 
 #[test]
@@ -73,9 +73,9 @@ fn a_name_that_is_set_in_another_way_is_refused() {
         "SET application_name = 5",
     ] {
         let refused = labelled("s-1").rule(text.as_bytes(), NOW);
-        assert!(matches!(refused.decision.verdict, Verdict::Deny(_)), "{text}");
+        assert!(matches!(refused.policy.verdict, Verdict::Deny(_)), "{text}");
         let unlabelled = gate_with("user:ada", ALL).rule(text.as_bytes(), NOW);
-        assert_eq!(unlabelled.decision.verdict, Verdict::Allow, "control: {text}");
+        assert_eq!(unlabelled.policy.verdict, Verdict::Allow, "control: {text}");
         assert_eq!(unlabelled.sent(), text.as_bytes(), "control: {text}");
     }
 }

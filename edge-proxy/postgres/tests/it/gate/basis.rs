@@ -27,8 +27,8 @@ fn basis(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> BasisDigest {
-    let (gate, ruling) = ruled(who, change);
-    gate.basis(&ruling, &[])
+    let (gate, decision) = ruled(who, change);
+    gate.basis(&decision, &[])
 }
 
 fn ruled(
@@ -68,8 +68,8 @@ fn ruled(
         known,
     );
     let mut gate = gate_on(Arc::new(state), who, NOW).expect("may connect");
-    let ruling = gate.rule(TEXT.as_bytes(), NOW);
-    (gate, ruling)
+    let decision = gate.rule(TEXT.as_bytes(), NOW);
+    (gate, decision)
 }
 
 fn found(config: &mut EdgeConfig, relation: &str, tag: Option<&str>) {
@@ -181,8 +181,8 @@ fn what_the_statement_stands_for_changes_it() {
 fn what_an_approved_statement_names_is_locked() {
     let mut gate = gate("user:dana");
     let mut locks = |text: &str| {
-        let ruling = gate.rule(text.as_bytes(), NOW);
-        gate.locks(&ruling).expect("names stand for something")
+        let decision = gate.rule(text.as_bytes(), NOW);
+        gate.locks(&decision).expect("names stand for something")
     };
     assert_eq!(
         locks("DELETE FROM orders"),
@@ -196,8 +196,8 @@ fn what_an_approved_statement_names_is_locked() {
 #[test]
 fn the_footing_of_a_change_is_what_its_names_stand_for() {
     let footing = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
-        let (gate, ruling) = ruled("user:dana", change);
-        gate.footing(&[&ruling], CatalogView::Everywhere)
+        let (gate, decision) = ruled("user:dana", change);
+        gate.footing(&[&decision], CatalogView::Everywhere)
     };
     let before = footing(|_, _, _| {});
     assert!(!before.things.is_empty());
@@ -207,10 +207,10 @@ fn the_footing_of_a_change_is_what_its_names_stand_for() {
     });
     assert_eq!((&found_out, &beside), (&before, &before));
     let elsewhere = {
-        let (mut gate, ruling) = ruled("user:dana", |_, _, _| {});
+        let (mut gate, decision) = ruled("user:dana", |_, _, _| {});
         let search_path = vec!["mine".into(), "public".into()];
         gate.set_names(SessionNames { search_path, ..SessionNames::clone(gate.names()) });
-        gate.footing(&[&ruling], CatalogView::Everywhere)
+        gate.footing(&[&decision], CatalogView::Everywhere)
     };
     let others = [
         elsewhere,
@@ -230,7 +230,7 @@ fn the_footing_of_a_change_is_what_its_names_stand_for() {
 
 #[test]
 fn what_becomes_of_a_relation_that_the_session_has_replaced_concerns_it_no_more() {
-    let (mut gate, ruling) = ruled("user:dana", |_, _, _| {});
+    let (mut gate, decision) = ruled("user:dana", |_, _, _| {});
     let own = |oid| {
         let columns = r#"[[1,"id","integer","N",false,false]]"#;
         format!(
@@ -242,7 +242,8 @@ fn what_becomes_of_a_relation_that_the_session_has_replaced_concerns_it_no_more(
         let json = own(oid);
         let read = LocalCatalogResult { json: json.as_bytes(), begun: NOW };
         gate.set_own_catalog(Some(read)).expect("readable");
-        [CatalogView::Everywhere, CatalogView::Elsewhere].map(|seen| gate.footing(&[&ruling], seen))
+        [CatalogView::Everywhere, CatalogView::Elsewhere]
+            .map(|seen| gate.footing(&[&decision], seen))
     };
     let [everywhere, elsewhere] = sees(20_001);
     assert_eq!(elsewhere, everywhere, "control: it is the one that everybody sees");

@@ -56,8 +56,8 @@ fn sessions() -> (PolicyGate, PolicyGate) {
 }
 
 fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
-    let ruling = gate.rule(format!("SELECT * FROM {table}").as_bytes(), NOW);
-    ruling.decision.limits.budgets.clone()
+    let decision = gate.rule(format!("SELECT * FROM {table}").as_bytes(), NOW);
+    decision.policy.limits.budgets.clone()
 }
 
 fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
@@ -110,8 +110,8 @@ fn policy_sees_what_was_taken_in_the_last_hour() {
     let insert = "INSERT INTO orders VALUES (1, 'x')";
     dana.refresh(Timestamp(NOW.0 + 10_000_000)).expect("still there");
     let refused = dana.rule(insert.as_bytes(), NOW);
-    assert_eq!((refused.decision.verdict.as_str(), &*refused.rules()), ("deny", "site.looked"));
+    assert_eq!((refused.policy.verdict.as_str(), &*refused.rules()), ("deny", "site.looked"));
     dana.refresh(AN_HOUR_LATER).expect("still there");
-    let ruling = dana.rule(insert.as_bytes(), AN_HOUR_LATER);
-    assert!(matches!(ruling.decision.verdict, Verdict::Allow), "an hour later");
+    let decision = dana.rule(insert.as_bytes(), AN_HOUR_LATER);
+    assert!(matches!(decision.policy.verdict, Verdict::Allow), "an hour later");
 }

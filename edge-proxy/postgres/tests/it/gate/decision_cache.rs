@@ -91,7 +91,7 @@ fn lasts(who: &str, change: impl FnOnce(&mut Next)) -> bool {
     assert_eq!(open.stamp() == stamp, lasts, "the stamp changes only if the cached decision does");
     assert_eq!(Arc::ptr_eq(&before, &ruled(&mut shop.connect(who))), lasts, "a new session");
     let epoch = if lasts { 7 } else { 8 };
-    assert_eq!(after.decision.epoch, Epoch(epoch), "it says what it was decided under");
+    assert_eq!(after.policy.epoch, Epoch(epoch), "it says what it was decided under");
     lasts
 }
 

@@ -27,20 +27,20 @@ fn session(who: &str) -> SessionProfile {
 }
 
 /// Returns the audit records of a decision, or `None` if no policy was evaluated.
-fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
-    let inputs = ruling.inputs.as_deref()?;
+fn recorded(who: &str, decision: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
+    let inputs = decision.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
     let (mut facts, mut intent) = (Vec::new(), Vec::new());
     encode_facts(header, inputs, &mut facts);
     let written = IntentRef {
         statement: "s-1-1",
         session: &EncodedSession::from(&session(who)),
-        profile: &ruling.profile,
+        profile: &decision.profile,
         protocol: ProtocolKind::Simple,
         effect: StatementEffect::Withheld,
-        decided: ruling.decided(),
-        epoch: ruling.decision.epoch,
-        text: &ruling.text,
+        decided: decision.decided(),
+        epoch: decision.policy.epoch,
+        text: &decision.text,
         approval: None,
         binds: BindValuesRef::None,
         inputs: Some(inputs),
@@ -143,8 +143,8 @@ fn a_record_is_enough_to_ask_again() {
         let state = state();
         let mut gate = gate_on(Arc::clone(&state), who, NOW).expect("may connect");
         for text in TEXTS {
-            let ruling = gate.rule(text.as_bytes(), NOW);
-            let (intent, facts) = recorded(who, &ruling).expect("policy was asked");
+            let decision = gate.rule(text.as_bytes(), NOW);
+            let (intent, facts) = recorded(who, &decision).expect("policy was asked");
             let before = (intent.profile.decision, intent.profile.rules.clone());
             assert_eq!(again(&state, &intent, &facts), before, "{who}: {text}");
             kinds.insert(intent.profile.decision);
@@ -156,8 +156,8 @@ fn a_record_is_enough_to_ask_again() {
 #[test]
 fn another_policy_answers_the_same_record_in_another_way() {
     let who = "user:dana";
-    let ruling = gate(who).rule(b"SELECT * FROM orders", NOW);
-    let (intent, facts) = recorded(who, &ruling).expect("policy was asked");
+    let decision = gate(who).rule(b"SELECT * FROM orders", NOW);
+    let (intent, facts) = recorded(who, &decision).expect("policy was asked");
     assert_eq!(again(&state(), &intent, &facts).0, DecisionKind::Allow, "control");
     let text = r#"@id("no.orders") forbid (principal, action == Action::"Read", resource == Table::"shop/public/orders");"#;
     let file = PolicyFile { name: "site.cedar".into(), text: text.into() };
@@ -171,16 +171,17 @@ fn what_rules_look_at_is_in_the_record_and_constants_are_not() {
         when { context has rows_expected && context.rows_expected > 1000 };"#;
     let mut gate = gate_with("user:dana", rule);
     let text = b"DELETE FROM orders WHERE status = 'confidential' AND id = 4711";
-    let ruling = gate.rule_expecting(text, Some(5_000), NOW);
-    assert_eq!(ruling.decision.verdict.as_str(), "hold");
-    let (intent, facts) = recorded("user:dana", &ruling).expect("asked");
+    let decision = gate.rule_expecting(text, Some(5_000), NOW);
+    assert_eq!(decision.policy.verdict.as_str(), "hold");
+    let (intent, facts) = recorded("user:dana", &decision).expect("asked");
     assert_eq!(intent.inputs.expect("asked").rows_expected, Some(5_000));
     let shown = format!("{facts:?}");
     assert!(!shown.contains("confidential") && !shown.contains("4711"), "{shown}");
     assert!(shown.contains("orders"), "control");
     let same = gate.rule(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
-    let digest = |ruling: &StatementDecision| ruling.inputs.as_ref().map(|inputs| inputs.digest());
-    assert_eq!(digest(&same), digest(&ruling), "the same for all values");
+    let digest =
+        |decision: &StatementDecision| decision.inputs.as_ref().map(|inputs| inputs.digest());
+    assert_eq!(digest(&same), digest(&decision), "the same for all values");
     // A value in double quotes is a name for SQL, and for nobody else.
     let quoted = gate.rule(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);
     let (_, facts) = recorded("user:dana", &quoted).expect("asked");

@@ -4,9 +4,9 @@
 use writ_edge_testkit::gates::*;
 
 fn verdict(who: &str, text: &str) -> String {
-    let ruling = gate(who).rule(text.as_bytes(), NOW);
-    match &ruling.decision.verdict {
-        Verdict::Allow if ruling.rewritten.is_some() => "mask".into(),
+    let decision = gate(who).rule(text.as_bytes(), NOW);
+    match &decision.policy.verdict {
+        Verdict::Allow if decision.rewritten.is_some() => "mask".into(),
         other => other.as_str().into(),
     }
 }
@@ -85,9 +85,9 @@ fn past_its_bound_a_stale_edge_only_reads() {
     let mut gate = try_gate("user:dana", long_ago).expect("may connect");
     gate.refresh(NOW).expect("still there");
     let read = gate.rule(b"SELECT * FROM orders", NOW);
-    assert!(matches!(read.decision.verdict, Verdict::Allow));
+    assert!(matches!(read.policy.verdict, Verdict::Allow));
     let write = gate.rule(b"INSERT INTO orders VALUES (1, 'x')", NOW);
-    assert!(matches!(write.decision.verdict, Verdict::Deny(_)));
+    assert!(matches!(write.policy.verdict, Verdict::Deny(_)));
     assert_eq!(write.sqlstate.0, "58000");
 }
 
@@ -99,7 +99,7 @@ fn other_names_do_not_end_what_a_stale_edge_may_not() {
     let mut fresh = gate_on(Arc::clone(&state), "user:dana", NOW).expect("may connect");
     fresh.refresh(NOW).expect("still there");
     for _ in 0..2 {
-        assert!(matches!(fresh.rule(write, NOW).decision.verdict, Verdict::Allow), "control");
+        assert!(matches!(fresh.rule(write, NOW).policy.verdict, Verdict::Allow), "control");
     }
     let long_ago = Timestamp(NOW.0 - 61_000_000);
     let mut stale = gate_on(state, "user:dana", long_ago).expect("may connect");
@@ -110,7 +110,7 @@ fn other_names_do_not_end_what_a_stale_edge_may_not() {
     stale.refresh(NOW).expect("still there");
     assert_eq!(stale.rule(write, NOW).sqlstate.0, "58000");
     // And what it refused is remembered nowhere else.
-    assert!(matches!(fresh.rule(write, NOW).decision.verdict, Verdict::Allow));
+    assert!(matches!(fresh.rule(write, NOW).policy.verdict, Verdict::Allow));
 }
 
 #[test]
@@ -157,18 +157,18 @@ fn texts_with_the_same_facts_keep_their_own_text() {
     // The second time by what was noted of the text, and later by itself.
     for n in (1..50).chain(1..50).chain(1..50) {
         let text = format!("SELECT status FROM orders WHERE id = {n}");
-        let ruling = gate.rule(text.as_bytes(), NOW);
-        assert_eq!(ruling.sent(), text.replace("orders", "\"public\".orders").as_bytes());
-        assert!(matches!(ruling.decision.verdict, Verdict::Allow));
-        let kept = format!("{:?}", ruling.profile);
+        let decision = gate.rule(text.as_bytes(), NOW);
+        assert_eq!(decision.sent(), text.replace("orders", "\"public\".orders").as_bytes());
+        assert!(matches!(decision.policy.verdict, Verdict::Allow));
+        let kept = format!("{:?}", decision.profile);
         let whole = {
             let mut fresh = self::gate("user:dana");
             format!("{:?}", fresh.rule(text.as_bytes(), NOW).profile)
         };
         assert_eq!(kept, whole, "the record is the same as if it had been analysed");
         let masked = format!("SELECT ssn FROM customers WHERE id = {n}");
-        let ruling = gate.rule(masked.as_bytes(), NOW);
-        let sent = String::from_utf8_lossy(ruling.sent()).into_owned();
+        let decision = gate.rule(masked.as_bytes(), NOW);
+        let sent = String::from_utf8_lossy(decision.sent()).into_owned();
         assert!(sent.ends_with(&format!("WHERE id = {n}")), "{sent}");
     }
 }
@@ -178,19 +178,19 @@ fn texts_with_the_same_facts_are_decided_alike_and_others_are_not() {
     let mut gate = gate("user:dana");
     let bounded = gate.rule(b"DELETE FROM orders WHERE id = 1", NOW);
     let other = gate.rule(b"DELETE FROM orders WHERE id = 2", NOW);
-    assert_eq!(bounded.decision, other.decision);
+    assert_eq!(bounded.policy, other.policy);
     assert_eq!(other.sent(), br#"DELETE FROM "public".orders WHERE id = 2"#);
     let unbounded = gate.rule(b"DELETE FROM orders WHERE 1 = 1", NOW);
-    assert!(matches!(unbounded.decision.verdict, Verdict::Hold(_)));
+    assert!(matches!(unbounded.policy.verdict, Verdict::Hold(_)));
 }
 
 #[test]
 fn what_is_known_of_a_shape_holds_for_no_other_text() {
     let mut gate = gate("user:dana");
     let verdict_of = |gate: &mut PolicyGate, text: &str| {
-        let ruling = gate.rule(text.as_bytes(), NOW);
-        assert_eq!(&*ruling.text, text.as_bytes());
-        ruling.decision.verdict.as_str()
+        let decision = gate.rule(text.as_bytes(), NOW);
+        assert_eq!(&*decision.text, text.as_bytes());
+        decision.policy.verdict.as_str()
     };
     for n in 1..5 {
         for text in ["DELETE FROM orders WHERE id = #", "SELECT status FROM orders WHERE id = #"] {
@@ -222,8 +222,8 @@ fn a_rule_keeps_text_and_binds_out_of_the_record() {
     let file = PolicyFile { name: "quiet.cedar".into(), text: text.into() };
     let mut gate = gate_on(state_with(&[file]), "user:dana", NOW).expect("may connect");
     let kept = |gate: &mut PolicyGate, text: &str| {
-        let ruling = gate.rule(text.as_bytes(), NOW);
-        (ruling.redact_binds, ruling.profile.clone(), ruling.profile.without_text())
+        let decision = gate.rule(text.as_bytes(), NOW);
+        (decision.redact_binds, decision.profile.clone(), decision.profile.without_text())
     };
     for id in [7_001, 7_002] {
         let sql = format!("SELECT status FROM orders WHERE id = {id}");
@@ -236,8 +236,8 @@ fn a_rule_keeps_text_and_binds_out_of_the_record() {
 }
 
 fn rule_of(gate: &mut PolicyGate, text: &str) -> (String, String) {
-    let ruling = gate.rule(text.as_bytes(), NOW);
-    (ruling.decision.verdict.as_str().to_owned(), ruling.rules())
+    let decision = gate.rule(text.as_bytes(), NOW);
+    (decision.policy.verdict.as_str().to_owned(), decision.rules())
 }
 
 const READ_ONLY: &str = "@access_mode(\"read_only\") permit (principal == User::\"dana\", action == Action::\"Connect\", resource);";
@@ -291,8 +291,8 @@ fn nothing_disarms_a_read_only_session() {
     }
     // Even what policy opens by name stays shut: what it changes is not known.
     let opened = format!("{READ_ONLY} permit (principal, action == Action::\"Call\", resource);");
-    let ruling = rule_of(&mut gate_with("user:dana", &opened), "SELECT my_function()");
-    assert_eq!(ruling, ("deny".into(), "read-only-session".into()));
+    let decision = rule_of(&mut gate_with("user:dana", &opened), "SELECT my_function()");
+    assert_eq!(decision, ("deny".into(), "read-only-session".into()));
     // Control: without the annotation these are allowed.
     for text in [
         "BEGIN READ WRITE",
@@ -337,7 +337,7 @@ fn limits_of_the_statement_and_of_the_session_come_together() {
         @max_rows_affected(\"5\") permit (principal, action == Action::\"Write\", resource);";
     let mut gate = gate_with("user:dana", text);
     let limits = |gate: &mut PolicyGate, text: &str| {
-        let limits = gate.rule(text.as_bytes(), NOW).decision.limits.clone();
+        let limits = gate.rule(text.as_bytes(), NOW).policy.limits.clone();
         (limits.rows_max, limits.rows_affected_max)
     };
     assert_eq!(limits(&mut gate, "SELECT * FROM orders"), (Some(100), None));
@@ -357,8 +357,8 @@ fn limits_of_the_statement_and_of_the_session_come_together() {
     // What EXECUTE runs is bounded as it would be alone.
     let outer = gate.rule(b"EXECUTE p", NOW);
     let inner = gate.rule(format!("PREPARE p AS {update}").as_bytes(), NOW);
-    let ruling = gate.rule_execute(&outer, &[Some(inner)], NOW);
-    assert_eq!(ruling.decision.limits.rows_affected_max, Some(5));
+    let decision = gate.rule_execute(&outer, &[Some(inner)], NOW);
+    assert_eq!(decision.policy.limits.rows_affected_max, Some(5));
 }
 
 #[test]
@@ -398,8 +398,8 @@ fn what_is_executed_counts_as_it_would_alone() {
         KnownColumns::new(&[], &found),
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
-    let counts = |ruling: &writ_edge_postgres::StatementDecision| {
-        (ruling.guesses, ruling.tries, ruling.facts.along)
+    let counts = |decision: &writ_edge_postgres::StatementDecision| {
+        (decision.guesses, decision.tries, decision.facts.along)
     };
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),
@@ -491,10 +491,10 @@ fn a_rule_can_look_at_the_rows_that_the_planner_expects() {
         let first = gate.rule(sql.as_bytes(), NOW);
         assert!(gate.wants_estimate(&first), "{sql}");
         let big = gate.rule_expecting(sql.as_bytes(), Some(5_000), NOW);
-        assert_eq!(big.decision.verdict.as_str(), "hold", "{sql}");
+        assert_eq!(big.policy.verdict.as_str(), "hold", "{sql}");
         assert!(big.rules().ends_with("site.big"), "{}", big.rules());
         let again = gate.rule(sql.as_bytes(), NOW);
-        assert!(!gate.wants_estimate(&again) && again.decision.verdict.as_str() == "hold", "{sql}");
+        assert!(!gate.wants_estimate(&again) && again.policy.verdict.as_str() == "hold", "{sql}");
     }
     // Another integer is another estimate.
     let other = gate.rule(b"SELECT id FROM orders WHERE id = 8", NOW);
@@ -506,13 +506,13 @@ fn a_rule_can_look_at_the_rows_that_the_planner_expects() {
         "GRANT SELECT ON orders TO public",
         "SELECT 1; SELECT 2",
     ] {
-        let ruling = gate.rule(sql.as_bytes(), NOW);
-        assert!(!gate.wants_estimate(&ruling), "{sql}");
+        let decision = gate.rule(sql.as_bytes(), NOW);
+        assert!(!gate.wants_estimate(&decision), "{sql}");
     }
     // Control: without such a rule nobody asks.
     let mut plain = self::gate("user:dana");
-    let ruling = plain.rule(b"SELECT id FROM orders", NOW);
-    assert!(!plain.wants_estimate(&ruling));
+    let decision = plain.rule(b"SELECT id FROM orders", NOW);
+    assert!(!plain.wants_estimate(&decision));
 }
 
 #[test]
@@ -527,9 +527,9 @@ fn an_unknown_name_is_told_with_the_servers_own_code() {
         ("DO $$ BEGIN END $$", "42501", "DO runs dynamic SQL that cannot be analysed"),
         ("GRANT SELECT ON orders TO x", "42501", "no policy permits grant through the gateway"),
     ] {
-        let ruling = gate.rule(text.as_bytes(), NOW);
-        let Verdict::Deny(denial) = &ruling.decision.verdict else { panic!("{text} passed") };
-        assert_eq!((ruling.sqlstate.0, denial.reason.as_str()), (code, words), "{text}");
+        let decision = gate.rule(text.as_bytes(), NOW);
+        let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text} passed") };
+        assert_eq!((decision.sqlstate.0, denial.reason.as_str()), (code, words), "{text}");
     }
 }
 

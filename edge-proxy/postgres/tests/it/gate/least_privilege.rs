@@ -43,7 +43,7 @@ fn observe(config: &mut EdgeConfig) {
 }
 
 fn verdict(gate: &mut PolicyGate, text: &str) -> &'static str {
-    gate.rule(text.as_bytes(), NOW).decision.verdict.as_str()
+    gate.rule(text.as_bytes(), NOW).policy.verdict.as_str()
 }
 
 #[test]
@@ -52,9 +52,9 @@ fn storing_code_is_held_for_everybody_in_every_environment() {
         let mut gate = in_environment(who, "eu", Some(protected));
         for text in [FUNCTION, "CREATE TEMP TABLE t (a text DEFAULT set_config('a.b', 'c', false))"]
         {
-            let ruling = gate.rule(text.as_bytes(), NOW);
-            assert_eq!(ruling.decision.verdict.as_str(), "hold", "{who}: {text}");
-            assert!(ruling.rules().contains("pack.hold-code"), "{who}: {text}");
+            let decision = gate.rule(text.as_bytes(), NOW);
+            assert_eq!(decision.policy.verdict.as_str(), "hold", "{who}: {text}");
+            assert!(decision.rules().contains("pack.hold-code"), "{who}: {text}");
         }
         assert_eq!(
             verdict(&mut gate, "CREATE TEMP TABLE t (a date DEFAULT now())"),
@@ -98,8 +98,8 @@ fn a_lifted_hold_keeps_the_limits() {
     let limit = r#"@max_rows("10") permit (principal is Service, action == Action::"WithoutApproval", resource);"#;
     let exemption = r#"@exempt_from("pack.hold-unbounded") permit (principal, action == Action::"WithoutApproval", resource);"#;
     let decided = |mut gate: PolicyGate| {
-        let ruling = gate.rule(b"UPDATE orders SET status = status; SELECT id FROM orders", NOW);
-        (ruling.decision.verdict.as_str(), ruling.decision.limits.rows_max)
+        let decision = gate.rule(b"UPDATE orders SET status = status; SELECT id FROM orders", NOW);
+        (decision.policy.verdict.as_str(), decision.policy.limits.rows_max)
     };
     assert_eq!(
         decided(gate_after(SERVICE, &[limit, exemption].concat(), |_| {})),
@@ -200,7 +200,7 @@ fn computations_on_constant_masks_are_refused() {
         "MERGE INTO orders USING customers c ON c.ssn = status WHEN MATCHED THEN DELETE",
     ] {
         let decision = dana.rule(text.as_bytes(), NOW);
-        let Verdict::Deny(denial) = &decision.decision.verdict else { panic!("{text}") };
+        let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text}") };
         assert!(denial.reason.contains("public.customers.ssn"), "{text}: {denial:?}");
         assert!(denial.next_step.contains("writ access request"), "{text}");
     }

@@ -67,8 +67,8 @@ fn what_an_execute_is_given_is_hidden_as_its_statement_would_be() {
     let kept = |gate: &mut PolicyGate, prepared: &str| {
         let outer = gate.rule(b"EXECUTE p('x')", NOW);
         let inner = gate.rule(prepared.as_bytes(), NOW);
-        let ruling = gate.rule_execute(&outer, &[Some(inner)], NOW);
-        let text = ruling.profile.clear_text().map(str::to_owned)?;
+        let decision = gate.rule_execute(&outer, &[Some(inner)], NOW);
+        let text = decision.profile.clear_text().map(str::to_owned)?;
         // What the protocol prepared is in no record of its own.
         let (outer, inner) = text.split_once("\n\n-- prepared before, and run by it:\n")?;
         assert_eq!(inner, prepared);
@@ -86,13 +86,13 @@ fn an_error_does_not_quote_what_the_text_hides() {
         "SELECT id FROM customers WHERE ssn = 1 '12-34'",
         "SELECT id FROM customers WHERE ssn = \"12-34\"",
     ] {
-        let ruling = gate("user:dana").rule(text.as_bytes(), NOW);
-        let record = format!("{:?}", ruling.profile);
+        let decision = gate("user:dana").rule(text.as_bytes(), NOW);
+        let record = format!("{:?}", decision.profile);
         let needle = format!("{:?}", b"12-34");
         let needle = needle.trim_matches(['[', ']']);
         assert!(!record.contains(needle), "{text}: {record}");
         // Control: the client reads what is wrong with its own text.
-        let Verdict::Deny(denial) = &ruling.decision.verdict else { panic!("{text} is denied") };
+        let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text} is denied") };
         assert!(denial.reason.contains("12-34"), "{}", denial.reason);
     }
 }
@@ -124,19 +124,19 @@ fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
         dana.rule(b"SELECT pg_cancel_backend(7000001)", NOW).sent().starts_with(b"SELECT false")
     );
     let at_the_server = b"SELECT pg_terminate_backend(7)";
-    assert!(matches!(dana.rule(at_the_server, NOW).decision.verdict, Verdict::Deny(_)));
+    assert!(matches!(dana.rule(at_the_server, NOW).policy.verdict, Verdict::Deny(_)));
     let by_admin = gate("user:ada").rule(at_the_server, NOW);
-    assert!(by_admin.decision.verdict == Verdict::Allow && by_admin.changed_sql().is_none());
+    assert!(by_admin.policy.verdict == Verdict::Allow && by_admin.changed_sql().is_none());
     for (text, ends) in [
         ("SELECT pg_cancel_backend(7000000);", false),
         ("SELECT pg_terminate_backend(7000000)", true),
     ] {
-        let ruling = dana.rule(text.as_bytes(), NOW);
-        assert_eq!(ruling.decision.verdict, Verdict::Allow, "{text}");
-        assert_eq!(ruling.stops, Some(StopRequest { process_id: 7_000_000, ends }));
-        assert!(ruling.sent().starts_with(b"SELECT true AS pg_"));
-        assert_eq!(ruling.profile.clear_text(), Some(text), "the record has what was asked");
+        let decision = dana.rule(text.as_bytes(), NOW);
+        assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
+        assert_eq!(decision.stops, Some(StopRequest { process_id: 7_000_000, ends }));
+        assert!(decision.sent().starts_with(b"SELECT true AS pg_"));
+        assert_eq!(decision.profile.clear_text(), Some(text), "the record has what was asked");
     }
     let all = dana.rule(b"SELECT pg_cancel_backend(pid) FROM pg_stat_activity", NOW);
-    assert!(matches!(all.decision.verdict, Verdict::Deny(_)), "control");
+    assert!(matches!(all.policy.verdict, Verdict::Deny(_)), "control");
 }

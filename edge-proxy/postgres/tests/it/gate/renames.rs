@@ -5,8 +5,8 @@ use writ_edge_testkit::gates::*;
 use writ_model::{Catalog, Verdict};
 
 fn refusal(gate: &mut PolicyGate, text: &str) -> String {
-    let ruling = gate.rule(text.as_bytes(), NOW);
-    match &ruling.decision.verdict {
+    let decision = gate.rule(text.as_bytes(), NOW);
+    match &decision.policy.verdict {
         Verdict::Deny(denial) => denial.reason.clone(),
         other => other.as_str().to_owned(),
     }
@@ -173,8 +173,8 @@ fn a_name_that_has_become_free_may_be_taken_by_a_text_that_was_refused_before() 
     let mut dana = gate_on(state, "user:dana", NOW).expect("may connect");
     let text = b"ALTER TABLE customers RENAME TO orders";
     for _ in 0..3 {
-        assert_eq!(dana.rule(text, NOW).decision.verdict.as_str(), "deny");
+        assert_eq!(dana.rule(text, NOW).policy.verdict.as_str(), "deny");
     }
     let later = Timestamp(NOW.0 + 60_000_000);
-    assert_eq!(dana.rule(text, later).decision.verdict.as_str(), "hold");
+    assert_eq!(dana.rule(text, later).policy.verdict.as_str(), "hold");
 }

@@ -100,8 +100,8 @@ fn connect(rules: &[&str], who: &str, role: &str) -> Result<PolicyGate, writ_mod
 }
 
 fn rule_of(gate: &mut PolicyGate, text: &str) -> Option<String> {
-    let ruling = gate.rule(text.as_bytes(), NOW);
-    matches!(ruling.decision.verdict, Verdict::Deny(_)).then(|| ruling.rules())
+    let decision = gate.rule(text.as_bytes(), NOW);
+    matches!(decision.policy.verdict, Verdict::Deny(_)).then(|| decision.rules())
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn what_was_prepared_does_not_leave_it_either() {
     let outer = acting.rule(b"EXECUTE p", NOW);
     for (text, refused) in [("SET ROLE admin", true), ("SELECT status FROM orders", false)] {
         let inner = acting.rule(text.as_bytes(), NOW);
-        let ruling = acting.rule_execute(&outer, &[Some(inner)], NOW);
-        assert_eq!(matches!(ruling.decision.verdict, Verdict::Deny(_)), refused, "{text}");
+        let decision = acting.rule_execute(&outer, &[Some(inner)], NOW);
+        assert_eq!(matches!(decision.policy.verdict, Verdict::Deny(_)), refused, "{text}");
     }
     let unknown = acting.rule_execute(&outer, &[None], NOW);
-    assert!(matches!(unknown.decision.verdict, Verdict::Deny(_)), "of whom nothing is known");
+    assert!(matches!(unknown.policy.verdict, Verdict::Deny(_)), "of whom nothing is known");
 }
 
 #[test]

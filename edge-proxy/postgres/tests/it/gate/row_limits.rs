@@ -4,8 +4,8 @@
 use writ_edge_testkit::gates::*;
 
 fn ruled(gate: &mut PolicyGate, text: &str) -> (&'static str, Option<u64>) {
-    let ruling = gate.rule(text.as_bytes(), NOW);
-    (ruling.decision.verdict.as_str(), ruling.decision.limits.rows_affected_max)
+    let decision = gate.rule(text.as_bytes(), NOW);
+    (decision.policy.verdict.as_str(), decision.policy.limits.rows_affected_max)
 }
 
 #[test]

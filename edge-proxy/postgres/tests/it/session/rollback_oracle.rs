@@ -228,12 +228,12 @@ fn a_person_and_its_agents_have_one_budget() {
     };
     let (mut dana, copilot, mut ada) = (gate("user:dana"), gate("agent:copilot"), gate("user:ada"));
     let change = b"UPDATE customers SET ssn = 'x' WHERE id = 1";
-    let ruling = dana.rule(change, NOW);
-    assert!(matches!(ruling.decision.verdict, Verdict::Allow));
-    assert_eq!(ruling.guesses, 1);
+    let decision = dana.rule(change, NOW);
+    assert!(matches!(decision.policy.verdict, Verdict::Allow));
+    assert_eq!(decision.guesses, 1);
     copilot.charge_bits(NOW, BITS_PER_HOUR_MAX - 1);
     let left =
-        |gate: &PolicyGate, now| gate.bits_left(&ruling.decision.limits, now).map(|b| b.left);
+        |gate: &PolicyGate, now| gate.bits_left(&decision.policy.limits, now).map(|b| b.left);
     assert_eq!(left(&dana, NOW), Some(1));
     dana.charge_bits(NOW, 1);
     assert_eq!(left(&copilot, NOW), Some(0));
@@ -249,7 +249,7 @@ fn policy_sets_the_budget() {
     let rule = "@id(\"tests\") @bits_per_hour(\"50000\")\n\
         permit (principal in Group::\"developers\", action == Action::\"WithoutApproval\", resource);";
     let mut gate = writ_edge_testkit::gates::gate_with("user:dana", rule);
-    let ruling = gate.rule(b"UPDATE customers SET ssn = 'x' WHERE id = 1", NOW);
-    assert_eq!(gate.bits_left(&ruling.decision.limits, NOW).map(|bits| bits.max), Some(50_000));
-    assert!(!ruling.decision.limits.counts_rows(), "rows pass uncounted");
+    let decision = gate.rule(b"UPDATE customers SET ssn = 'x' WHERE id = 1", NOW);
+    assert_eq!(gate.bits_left(&decision.policy.limits, NOW).map(|bits| bits.max), Some(50_000));
+    assert!(!decision.policy.limits.counts_rows(), "rows pass uncounted");
 }

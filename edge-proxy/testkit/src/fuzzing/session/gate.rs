@@ -81,12 +81,12 @@ impl FuzzGate {
     fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.rule(text, now)).expect("just made");
-        let (mut facts, mut decision) = ((*whole.facts).clone(), (*whole.decision).clone());
+        let (mut facts, mut policy) = ((*whole.facts).clone(), (*whole.policy).clone());
         let (mut rewritten, mut is_rewritten) = (Vec::new(), false);
         facts.statements = 0;
         for part in shown.split(';') {
-            let ruling = self.words.rule(part.as_bytes(), now);
-            let more = &ruling.facts;
+            let decision = self.words.rule(part.as_bytes(), now);
+            let more = &decision.facts;
             facts.statements += more.statements;
             facts.kinds.extend(more.kinds.iter().copied());
             facts.session.extend(more.session.iter().cloned());
@@ -98,43 +98,43 @@ impl FuzzGate {
             if matches!(part.split(' ').next(), Some("commit" | "rollback")) {
                 facts.session.insert(SessionEffect::TransactionEnd);
             }
-            decision.strict |= ruling.decision.strict;
-            let said = match &ruling.decision.verdict {
+            policy.strict |= decision.policy.strict;
+            let said = match &decision.policy.verdict {
                 Verdict::Allow => self.verdict_of(part),
                 other => other.clone(),
             };
-            if Said::of(&said) as u8 > Said::of(&decision.verdict) as u8 {
-                decision.verdict = said;
+            if Said::of(&said) as u8 > Said::of(&policy.verdict) as u8 {
+                policy.verdict = said;
             }
-            is_rewritten |= ruling.rewritten.is_some();
+            is_rewritten |= decision.rewritten.is_some();
             let id = part.split(' ').nth(1).unwrap_or_default();
             let masked = format!("masked {id} {}", self.words.epoch);
-            rewritten.push(if ruling.rewritten.is_some() { masked } else { part.to_owned() });
+            rewritten.push(if decision.rewritten.is_some() { masked } else { part.to_owned() });
         }
         if facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd) {
             // Whether such a text uses names, the session asks, and the reference does not know: here none does.
             facts.kinds.retain(|kind| !kind.changes());
         }
-        decision.strict |= matches!(decision.verdict, Verdict::Hold(_));
+        policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
-        let (facts, decision) = (Arc::new(facts), Arc::new(decision));
-        self.note(StatementDecision { facts, decision, rewritten, ..whole })
+        let (facts, policy) = (Arc::new(facts), Arc::new(policy));
+        self.note(StatementDecision { facts, policy, rewritten, ..whole })
     }
 
-    fn note(&mut self, mut ruling: StatementDecision) -> Arc<StatementDecision> {
-        let text = ruling.text.to_vec();
-        let epoch = ruling.decision.epoch.0;
-        ruling.profile = profile(&String::from_utf8_lossy(&text), epoch);
-        if !self.profiles.iter().any(|(known, _)| *known == ruling.profile) {
-            self.profiles.push((ruling.profile.clone(), text.clone()));
+    fn note(&mut self, mut decision: StatementDecision) -> Arc<StatementDecision> {
+        let text = decision.text.to_vec();
+        let epoch = decision.policy.epoch.0;
+        decision.profile = profile(&String::from_utf8_lossy(&text), epoch);
+        if !self.profiles.iter().any(|(known, _)| *known == decision.profile) {
+            self.profiles.push((decision.profile.clone(), text.clone()));
         }
-        self.originals.insert(plainly(ruling.sent()), text.clone());
-        if Said::of(&ruling.decision.verdict) != Said::Deny {
+        self.originals.insert(plainly(decision.sent()), text.clone());
+        if Said::of(&decision.policy.verdict) != Said::Deny {
             self.preparable.insert(text.clone());
         }
-        self.said.insert(text.clone(), Said::of(&ruling.decision.verdict));
-        self.strict.insert(text, ruling.decision.strict);
-        Arc::new(ruling)
+        self.said.insert(text.clone(), Said::of(&decision.policy.verdict));
+        self.strict.insert(text, decision.policy.strict);
+        Arc::new(decision)
     }
 }
 
@@ -159,7 +159,7 @@ impl Gate for FuzzGate {
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         self.combined(text, now)
     }
-    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
+    fn locks(&self, _decision: &StatementDecision) -> Option<Vec<String>> {
         Some(vec![LOCKS.to_owned()])
     }
     fn rule_execute(
@@ -168,14 +168,14 @@ impl Gate for FuzzGate {
         prepared: &[Option<Arc<StatementDecision>>],
         now: Timestamp,
     ) -> Arc<StatementDecision> {
-        let ruling = self.words.rule_execute(outer, prepared, now);
-        let mut ruling = Arc::into_inner(ruling).expect("just made");
+        let decision = self.words.rule_execute(outer, prepared, now);
+        let mut decision = Arc::into_inner(decision).expect("just made");
         // If the outer statement is held or refused, that verdict applies whatever it executes.
-        if !matches!(outer.decision.verdict, Verdict::Allow) {
-            ruling.decision = Arc::clone(&outer.decision);
+        if !matches!(outer.policy.verdict, Verdict::Allow) {
+            decision.policy = Arc::clone(&outer.policy);
         }
-        ruling.facts = Arc::clone(&outer.facts);
-        self.note(ruling)
+        decision.facts = Arc::clone(&outer.facts);
+        self.note(decision)
     }
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         self.words.function_call_text(oid, arguments)
@@ -201,8 +201,8 @@ impl Gate for FuzzGate {
     fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         self.words.set_own_catalog(read)
     }
-    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
-        self.words.wants_estimate(ruling)
+    fn wants_estimate(&self, decision: &StatementDecision) -> bool {
+        self.words.wants_estimate(decision)
     }
     fn rule_expecting(
         &mut self,
@@ -210,8 +210,8 @@ impl Gate for FuzzGate {
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<StatementDecision> {
-        let ruling = self.words.rule_expecting(text, rows, now);
-        self.note(Arc::into_inner(ruling).expect("just made"))
+        let decision = self.words.rule_expecting(text, rows, now);
+        self.note(Arc::into_inner(decision).expect("just made"))
     }
     fn detect(&self) -> Option<&dyn ValueDetector> {
         self.words.detect()
