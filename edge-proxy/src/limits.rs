@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use writ_edge_postgres::rate_limit::TokenBucket;
+use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_model::sqlstate::SqlState;
 use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 

@@ -17,10 +17,10 @@ use writ_edge_mcp::gateway::{
 };
 use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
 use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::approval_support::ApprovedTemplate;
 use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
 use writ_edge_postgres::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
+use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW};
 use writ_model::delegation::DelegationUsage;
 use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};

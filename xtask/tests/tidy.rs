@@ -49,9 +49,17 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-proto", &["writ-model"]),
     ("writ-node", &["writ-model", "writ-proto"]),
     ("writ-control-core", &["writ-model", "writ-policy"]),
+    ("writ-enforcement", &["writ-model", "writ-policy", "writ-audit"]),
     (
         "writ-edge-postgres",
-        &["writ-model", "writ-sql", "writ-policy", "writ-decision", "writ-audit"],
+        &[
+            "writ-enforcement",
+            "writ-model",
+            "writ-sql",
+            "writ-policy",
+            "writ-decision",
+            "writ-audit",
+        ],
     ),
     (
         "writ-control-plane",
@@ -74,6 +82,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-classify",
             "writ-proto",
             "writ-node",
+            "writ-enforcement",
             "writ-edge-postgres",
             "writ-edge-mcp",
         ],
@@ -155,7 +164,15 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-testkit", &["writ-model"]),
     (
         "writ-edge-testkit",
-        &["writ-model", "writ-sql", "writ-policy", "writ-audit", "writ-edge-postgres"],
+        &[
+            "writ-model",
+            "writ-sql",
+            "writ-policy",
+            "writ-audit",
+            "writ-enforcement",
+            "writ-edge-postgres",
+            "writ-testkit",
+        ],
     ),
     ("xtask", &[]),
     ("writ-loadtest", &["writ-model", "writ-proto", "writ-node"]),
@@ -176,6 +193,7 @@ const PURE: &[&str] = &[
     "writ-evidence",
     "writ-classify",
     "writ-control-core",
+    "writ-enforcement",
     "writ-edge-postgres",
 ];
 const IMPURE: &[&str] =

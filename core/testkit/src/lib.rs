@@ -1,5 +1,6 @@
 //! Test helpers that several crates share.
 
+pub mod config;
 pub mod dirty_pages;
 mod postgres;
 

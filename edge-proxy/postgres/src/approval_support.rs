@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::impact::{Impact, RowChanges, RowCounts};
 use writ_model::approval::template::Template;
-use writ_model::{ApprovalId, Catalog, DatabaseName, JointDigest, Timestamp};
-
+use writ_model::{Catalog, JointDigest};
 pub use writ_sql::{DryRunObstacle, fill_template};
 
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 
 /// A query for the rows that this connection has changed, for [`parse_row_counts`]. The counts can
 /// include earlier transactions, so only the difference between two readings in one transaction has a
@@ -76,73 +76,32 @@ pub struct DryRunRequest {
     pub obstacles: Vec<DryRunObstacle>,
 }
 
-/// A template that may run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ApprovedTemplate {
-    /// The id of its approval request.
-    pub id: ApprovalId,
-    /// The database in which it may run.
-    pub database: DatabaseName,
-    /// Its SQL.
-    pub sql: String,
-    /// Its terms.
-    pub terms: Template,
-    /// The time at which it expires.
-    pub usable_until: Timestamp,
-}
-
-impl ApprovedTemplate {
-    /// Returns true if the objects that the template uses are defined in `catalog` as they were approved.
-    #[must_use]
-    pub fn is_intact(&self, catalog: &Catalog) -> bool {
-        let now =
-            crate::policy_gate::definitions_digest(&self.sql, &self.terms.search_path, catalog);
-        self.terms.definitions.0 == [now]
-    }
-}
-
-/// Analyses of held statements. The defaults describe a gate that has none.
+/// Analyses of held statements.
 pub trait ApprovalSupport {
     /// Returns the deployment that the session belongs to.
-    fn deployment(&self) -> Option<&writ_model::Delegation> {
-        None
-    }
+    fn deployment(&self) -> Option<&writ_model::Delegation>;
 
     /// Returns the tables and columns to check, if a deployment's statement is held only because they may hold data.
-    fn destroyed_data(&self, _decision: &StatementDecision) -> Option<writ_sql::DestroyedData> {
-        None
-    }
+    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData>;
 
     /// Returns the impact of these statements, without a dry run.
-    fn impact(&self, _decisions: &[&StatementDecision]) -> Option<Impact> {
-        None
-    }
+    fn impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact>;
 
     /// Returns [`DryRunRequest::obstacles`], or the reason why the statement must have no dry run.
-    fn check_dry_run(&self, _decision: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
-        Err("this edge cannot measure statements".to_owned())
-    }
+    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String>;
 
     /// Calls [`parse_row_counts`] with the session's catalog.
-    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
-        parse_row_counts(row, &Catalog::default())
-    }
+    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts>;
 
     /// Returns the template that covers a held statement of this session, if there is one.
-    fn matching_template(&self, _decision: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
-        None
-    }
+    fn matching_template(&self, decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>>;
 
     /// Returns true if the time zone or the date style could change the statement's meaning.
-    fn may_use_time(&self, _decision: &StatementDecision) -> bool {
-        true
-    }
+    fn may_use_time(&self, decision: &PostgresDecision) -> bool;
 
     /// Returns false if the only user-defined functions that a statement runs are those of triggers.
-    fn calls_user_functions(&self, decision: &StatementDecision) -> bool {
-        decision.facts.runs_users_code()
-    }
+    fn calls_user_functions(&self, decision: &PostgresDecision) -> bool;
 
     /// Binds a proposed template to the session's search path, and to the definitions that `sql` uses.
-    fn bind_template(&self, _sql: &str, _template: &mut Template) {}
+    fn bind_template(&self, sql: &str, template: &mut Template);
 }

@@ -3,55 +3,29 @@
 
 use std::fmt::Write;
 
-use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
-use writ_model::sqlstate;
+use writ_enforcement::ApproverView;
 
-use crate::wire::frame::BindParameters;
-use crate::wire::write::DiagnosticMessage;
-use crate::wire::{binary, frame};
+use crate::wire::binary;
+use crate::wire::frame::{self, BindParameters};
 
 /// The separator between a statement and the prepared statements that it executes.
 pub(crate) const PREPARED_BEFORE: &str = "\n\n-- prepared before, and run by it:\n";
 
-/// The SQL and bind values that approvers see.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ApproverView {
-    /// The statement, and below it the prepared ones that it executes.
-    pub statement: String,
-    /// The bind values.
-    pub values: String,
-}
-
-impl ApproverView {
-    /// Builds the view. `executes` is the SQL of the prepared statements that `text` runs, and
-    /// `bind` has the values of its Bind message.
-    #[must_use]
-    pub fn new(text: &[u8], executes: &[&[u8]], bind: BindParameters<'_>, redacts: bool) -> Self {
-        let mut statement = String::from_utf8_lossy(text).into_owned();
-        for prepared in executes {
-            statement.push_str(PREPARED_BEFORE);
-            statement.push_str(&String::from_utf8_lossy(prepared));
-        }
-        Self { statement, values: values(bind, redacts) }
+/// Builds the view. `executes` is the SQL of the prepared statements that `text` runs, and
+/// `bind` has the values of its Bind message.
+#[must_use]
+pub fn approver_view(
+    text: &[u8],
+    executes: &[&[u8]],
+    bind: BindParameters<'_>,
+    redacts: bool,
+) -> ApproverView {
+    let mut statement = String::from_utf8_lossy(text).into_owned();
+    for prepared in executes {
+        statement.push_str(PREPARED_BEFORE);
+        statement.push_str(&String::from_utf8_lossy(prepared));
     }
-
-    /// Returns a refusal if the view is too long to show. It is never truncated, because the
-    /// important part may be at the end.
-    #[must_use]
-    pub fn refusal(&self) -> Option<DiagnosticMessage> {
-        let (what, bytes) = match (self.statement.len(), self.values.len()) {
-            (text, _) if text > SHOWN_TEXT_BYTES_MAX => ("text", text),
-            (_, values) if values > SHOWN_TEXT_BYTES_MAX => ("list of bind values", values),
-            _ => return None,
-        };
-        Some(DiagnosticMessage::error(
-            sqlstate::TOO_LARGE,
-            format!(
-                "the statement needs an approval, but its {what} has {bytes} bytes: approvers must see all of it, and the limit is {SHOWN_TEXT_BYTES_MAX}"
-            ),
-            "split it into several statements, leave out comments, or load the data into a table of its own first and refer to that",
-        ))
-    }
+    ApproverView { statement, values: values(bind, redacts) }
 }
 
 /// Renders bind values in full for people to read.
@@ -102,6 +76,8 @@ fn in_binary(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+
     use super::*;
 
     /// Encodes a Bind tail with one format code for all values.
@@ -123,33 +99,30 @@ mod tests {
     #[test]
     fn values_are_shown_to_their_end() {
         let long = [vec![b'x'; 500], b"' OR true".to_vec()].concat();
-        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&long, b"7"])), false);
+        let shown = approver_view(b"DELETE", &[], bound(&bind(false, &[&long, b"7"])), false);
         assert!(shown.values.contains("xx' OR true\", $2 = \"7\""), "{}", shown.values);
         let shown =
-            ApproverView::new(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
+            approver_view(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
         assert_eq!(shown.values, "$1 = \\x0000002a (42 as an integer), $2 = \\x61");
-        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[b"secret"])), true);
+        let shown = approver_view(b"DELETE", &[], bound(&bind(false, &[b"secret"])), true);
         assert!(!shown.values.contains("secret"));
     }
 
     #[test]
     fn what_cannot_be_shown_whole_is_refused() {
         let just = vec![b' '; SHOWN_TEXT_BYTES_MAX];
-        assert_eq!(ApproverView::new(&just, &[], BindParameters::default(), false).refusal(), None);
+        assert_eq!(approver_view(&just, &[], BindParameters::default(), false).refusal(), None);
         let over = [just.as_slice(), b"x"].concat();
-        let refused = ApproverView::new(&over, &[], BindParameters::default(), false)
-            .refusal()
-            .expect("refused");
+        let refused =
+            approver_view(&over, &[], BindParameters::default(), false).refusal().expect("refused");
         assert!(refused.message.contains("65537 bytes"), "{}", refused.message);
         assert!(
-            ApproverView::new(b"EXECUTE p", &[&just], BindParameters::default(), false)
+            approver_view(b"EXECUTE p", &[&just], BindParameters::default(), false)
                 .refusal()
                 .is_some()
         );
         assert!(
-            ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&just])), false)
-                .refusal()
-                .is_some()
+            approver_view(b"DELETE", &[], bound(&bind(false, &[&just])), false).refusal().is_some()
         );
     }
 }

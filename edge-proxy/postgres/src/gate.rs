@@ -1,22 +1,20 @@
 //! The interface through which a session gets a decision before it forwards any byte of a statement
 //! (E1).
 
+use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
-use writ_audit::{EncodedInputs, EncodedStatement};
+use writ_audit::EncodedStatement;
 pub use writ_decision::MaskingEffect;
 use writ_decision::is_label_only;
+use writ_enforcement::{Budgets, DecisionVersion, EngineDecision, StatementDecision};
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
-use writ_model::{
-    BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, RuleId, StatementFacts,
-    Timestamp, Verdict,
-};
+use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
 use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, position_before_qualifying};
 
 use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
-use crate::policy_gate::statement_profile::describe;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::{ScreeningRules, ValueDetector};
 use crate::stop_session::StopRequest;
@@ -24,52 +22,17 @@ use crate::wire::frame;
 use crate::wire::write::ErrorPositions;
 use crate::{message_redaction, secrets};
 
-/// A version number for every input to a decision except the SQL: epoch, catalog and name
-/// resolution. Within one gate, the same SQL and the same stamp give the same decision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DecisionVersion(pub u64);
-
-/// A column that a statement accesses, as shown to an approver.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TouchedColumn {
-    /// The schema's name.
-    pub schema: String,
-    /// The relation's name.
-    pub relation: String,
-    /// The column's name.
-    pub column: String,
-    /// The classification tag. Empty if the column is not sensitive.
-    pub tag: String,
-    /// True if the statement writes the column.
-    pub written: bool,
-}
-
 /// The decision on one SQL string, with everything needed to enforce and record it.
 #[derive(Debug, PartialEq)]
-pub struct StatementDecision {
-    /// The exact SQL that was decided.
-    pub text: Box<[u8]>,
-    /// The statement facts from SQL analysis.
-    pub facts: Arc<StatementFacts>,
-    /// Policy's verdict, rules and limits.
-    pub policy: Arc<Decision>,
-    /// The SQLSTATE of a refusal.
-    pub sqlstate: SqlState,
+pub struct PostgresDecision {
+    /// The part that admission uses.
+    pub common: StatementDecision,
     /// The SQL to send instead, rewritten to apply masks. `None` if nothing is masked.
     pub rewritten: Option<Box<[u8]>>,
     /// The effect of that rewrite on the result.
     pub masking: MaskingEffect,
     /// The SQL to send instead if the only changes make it independent of the session's settings (E9).
     pub qualified: Option<Box<[u8]>>,
-    /// The part of the audit record that is the same for every execution.
-    pub profile: EncodedStatement,
-    /// The inputs to policy evaluation, or `None` if policy was not evaluated.
-    pub inputs: Option<Arc<EncodedInputs>>,
-    /// The columns to list in an approval request.
-    pub touched: Arc<[TouchedColumn]>,
-    /// True if bind values and literals are omitted from the record, because sensitive columns may
-    /// be involved.
-    pub redact_binds: bool,
     /// The screening to apply to results. `None` forwards them unchanged.
     pub screen: Option<Arc<ScreeningRules>>,
     /// The number of masked values per row of which the statement could leak one bit if its changes
@@ -88,7 +51,7 @@ pub struct StatementDecision {
     pub written_back: Box<[MaskWriteBack]>,
     /// The session that the statement cancels or terminates. The edge does this itself.
     pub stops: Option<StopRequest>,
-    /// See [`StatementDecision::in_ascii`].
+    /// See [`PostgresDecision::in_ascii`].
     pub ascii: LazyAsciiSql,
 }
 
@@ -97,19 +60,44 @@ pub struct StatementDecision {
 pub struct LazyAsciiSql(OnceLock<Option<Box<[u8]>>>);
 
 impl PartialEq for LazyAsciiSql {
-    /// Always true: the value is derived from the other fields of the `StatementDecision`.
+    /// Always true: the value is derived from the other fields of the `PostgresDecision`.
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl StatementDecision {
+impl Deref for PostgresDecision {
+    type Target = StatementDecision;
+
+    fn deref(&self) -> &StatementDecision {
+        &self.common
+    }
+}
+
+impl DerefMut for PostgresDecision {
+    fn deref_mut(&mut self) -> &mut StatementDecision {
+        &mut self.common
+    }
+}
+
+impl EngineDecision for PostgresDecision {
+    #[inline]
+    fn forwarded_text(&self) -> &[u8] {
+        self.sent()
+    }
+
+    #[inline]
+    fn is_masked(&self) -> bool {
+        self.screen.is_some() || self.reads_masks()
+    }
+}
+
+impl PostgresDecision {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     #[must_use]
     pub fn decided(&self) -> &'static str {
         match self.policy.verdict.as_str() {
-            "allow" if self.screen.is_some() => "mask",
-            "allow" if self.reads_masks() => "mask",
+            "allow" if self.is_masked() => "mask",
             other => other,
         }
     }
@@ -144,17 +132,6 @@ impl StatementDecision {
         Some(self.copy(text.as_bytes(), sent, profile))
     }
 
-    /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.
-    pub(crate) fn overridden(&self, rule: RuleId, verdict: Verdict) -> Option<Self> {
-        let mut decision = Decision { verdict, ..Decision::clone(&self.policy) };
-        decision.rules.push(rule);
-        let profile = self.profile.changed(|profile| describe(&decision, profile))?;
-        Some(Self {
-            policy: Arc::new(decision),
-            ..self.copy(&self.text, self.changed_sql().map(Box::from), profile)
-        })
-    }
-
     /// Returns this decision with the rewrite of another one on the same statement.
     pub(crate) fn with_sql_of(&self, other: &Self) -> Self {
         let (written_back, parameters) = (other.written_back.clone(), other.parameters.clone());
@@ -168,17 +145,9 @@ impl StatementDecision {
         let (rewritten, qualified) =
             if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
         Self {
-            text: text.into(),
-            facts: Arc::clone(&self.facts),
-            policy: Arc::clone(&self.policy),
-            sqlstate: self.sqlstate,
             rewritten,
             masking: self.masking.clone(),
             qualified,
-            profile,
-            inputs: self.inputs.clone(),
-            touched: Arc::clone(&self.touched),
-            redact_binds: self.redact_binds,
             screen: self.screen.clone(),
             guesses: self.guesses,
             tries: self.tries,
@@ -188,6 +157,16 @@ impl StatementDecision {
             written_back: Box::default(),
             stops: None,
             ascii: LazyAsciiSql::default(),
+            common: StatementDecision {
+                text: text.into(),
+                facts: Arc::clone(&self.facts),
+                policy: Arc::clone(&self.policy),
+                sqlstate: self.sqlstate,
+                profile,
+                inputs: self.inputs.clone(),
+                touched: Arc::clone(&self.touched),
+                redact_binds: self.redact_binds,
+            },
         }
     }
 
@@ -236,12 +215,6 @@ impl StatementDecision {
             .and_then(|(text, sent)| before(text, sent, told))
             .map_or(ErrorPositions::LeftOut, ErrorPositions::At)
     }
-
-    /// The ids of the determining rules, comma-separated.
-    #[must_use]
-    pub fn rules(&self) -> String {
-        self.policy.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
-    }
 }
 
 /// Returns the position in `text` of the character at `position` in `sent`, if that is before the first difference between the
@@ -257,7 +230,7 @@ fn position_before_rewrite(text: &str, sent: &str, position: usize) -> Option<us
 }
 
 /// A session's name resolution state. It is always read from the server and never inferred.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct SessionNames {
     /// `current_user`.
     pub role: String,
@@ -302,35 +275,6 @@ pub enum CatalogView {
     Elsewhere,
 }
 
-/// The remaining row and byte budgets. `None` means that there is no budget.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RemainingBudgets {
-    /// The remaining rows.
-    pub rows: Option<BudgetBalance>,
-    /// The remaining bytes.
-    pub bytes: Option<BudgetBalance>,
-}
-
-/// The balance of the budget that is closest to exhaustion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BudgetBalance {
-    /// The remaining amount.
-    pub left: u64,
-    /// The budget's position in the list that was given to [`Gate::left`].
-    pub position: usize,
-}
-
-/// The remaining hourly budget for bits of masked values that rolled-back changes may leak.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeakBudgetBalance {
-    /// The principal in the delegation chain with the smallest balance.
-    pub principal: PrincipalId,
-    /// The hourly limit.
-    pub max: u64,
-    /// The remaining bits.
-    pub left: u64,
-}
-
 /// A column whose values a session has retained, with the masking that applied when they were read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedColumn {
@@ -371,25 +315,15 @@ pub enum CatalogFreshness {
 pub trait DdlWatch {
     /// Returns the current freshness of the catalog. `own` means that this session has uncommitted
     /// DDL, which is ignored.
-    fn definitions(&self, _own: bool) -> CatalogFreshness {
-        CatalogFreshness::Known
-    }
+    fn definitions(&self, own: bool) -> CatalogFreshness;
     /// Returns true if the catalog was missing other sessions' DDL at the last refresh.
-    fn is_outdated(&self) -> bool {
-        false
-    }
+    fn is_outdated(&self) -> bool;
     /// Returns the time that a catalog check takes.
-    fn look_takes(&self) -> DurationMs {
-        DurationMs(0)
-    }
+    fn look_takes(&self) -> DurationMs;
     /// Returns true if any user data is masked in this session.
-    fn hides_values(&self) -> bool {
-        false
-    }
+    fn hides_values(&self) -> bool;
     /// Returns true if the body of a RowDescription refers to a masked or unknown column.
-    fn hides_described(&self, _description: &[u8]) -> bool {
-        false
-    }
+    fn hides_described(&self, description: &[u8]) -> bool;
 }
 
 /// Decides statements for one session.
@@ -400,95 +334,68 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// Returns the current version of the inputs to decisions.
     fn stamp(&self) -> DecisionVersion;
     /// Returns true if the principal, the policies, an override or the period of time rules changed since the last call.
-    fn take_access_change(&mut self) -> bool {
-        true
-    }
+    fn take_access_change(&mut self) -> bool;
     /// Decides `text`.
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision>;
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision>;
     /// Decides `text` with what only this session knows. The decision is not cached.
     fn rule_with(
         &mut self,
         text: &[u8],
         _: StatementHints,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
-        self.rule(text, now)
-    }
+    ) -> Arc<PostgresDecision>;
 
     /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
     /// the current stamp, with `None` for a statement that this session does not know.
     fn rule_execute(
         &mut self,
-        outer: &StatementDecision,
-        prepared: &[Option<Arc<StatementDecision>>],
+        outer: &PostgresDecision,
+        prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
-    ) -> Arc<StatementDecision>;
+    ) -> Arc<PostgresDecision>;
     /// Returns the basis of the decision on a held statement (C4). `executes` is the SQL of the
     /// prepared statements that it runs.
     ///
-    /// The decision stays valid while the basis is unchanged (E5). The default implementation uses
-    /// the epoch.
-    fn basis(&self, decision: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
-        let mut digest = [0; 32];
-        let epoch = decision.policy.epoch.0.to_be_bytes();
-        digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
-        BasisDigest(digest)
-    }
+    /// The decision stays valid while the basis is unchanged (E5).
+    fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest;
     /// Returns the pre-approved changes that this principal may run in this database now.
-    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
-        Vec::new()
-    }
+    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>>;
     /// Returns digests of the definitions that these statements depend on.
-    fn footing(&self, _decisions: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
-        DependencyDigests::default()
-    }
+    fn footing(&self, decisions: &[&PostgresDecision], seen: CatalogView) -> DependencyDigests;
     /// Returns true if a statement with these facts reads columns that are masked for this
     /// principal.
-    fn reads_masked(&self, _facts: &StatementFacts) -> bool {
-        false
-    }
+    fn reads_masked(&self, facts: &StatementFacts) -> bool;
     /// Returns the decision to record for a statement that requests pre-approval of other
     /// statements. It is recorded as held, not as denied.
     fn asking(
         &mut self,
-        decision: &Arc<StatementDecision>,
-        _policy: Decision,
-    ) -> Arc<StatementDecision> {
-        Arc::clone(decision)
-    }
+        decision: &Arc<PostgresDecision>,
+        policy: Decision,
+    ) -> Arc<PostgresDecision>;
     /// Returns the decision that a refused statement would get if its unresolved names existed.
-    fn once_defined(&self, decision: &StatementDecision) -> Decision {
-        Decision::clone(&decision.policy)
-    }
+    fn once_defined(&self, decision: &PostgresDecision) -> Decision;
     /// Returns statements that, when prepared, make the server lock the objects that an approved
     /// statement references. They execute nothing. Returns `None` if the statement references
     /// nothing that could change.
-    fn locks(&self, _decision: &StatementDecision) -> Option<Vec<String>> {
-        None
-    }
+    fn locks(&self, decision: &PostgresDecision) -> Option<Vec<String>>;
     /// Returns SQL that is equivalent to a FunctionCall of `oid` with this many arguments, or
     /// `None` if the function is unknown.
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String>;
     /// Builds a refusal for input that is not readable SQL, such as an oversized message.
-    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str)
-    -> Arc<StatementDecision>;
+    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision>;
     /// Returns true if errors must not quote rows of this relation, because it has masked or forbidden columns.
     fn hides_rows(&self, schema: &str, relation: &str) -> bool;
     /// Decides the SQL of `before` again, using name resolution state that the session had at
     /// another time.
     fn rule_as(
         &mut self,
-        before: &StatementDecision,
-        _names: &Arc<SessionNames>,
+        before: &PostgresDecision,
+        names: &Arc<SessionNames>,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
-        self.rule(&before.text, now)
-    }
+    ) -> Arc<PostgresDecision>;
     /// Returns true if the user-defined functions called by a statement that was planned with these
     /// facts may still run, given the current names and definitions.
-    fn code_may_run(&self, _facts: &StatementFacts) -> bool {
-        true
-    }
+    fn code_may_run(&self, facts: &StatementFacts) -> bool;
     /// Returns the current name resolution state.
     fn names(&self) -> &Arc<SessionNames>;
     /// Sets the name resolution state.
@@ -498,96 +405,44 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String>;
     /// Returns true if the session-local catalog has other sessions' tables that have not been
     /// classified yet.
-    fn own_catalog_has_more(&self) -> bool {
-        false
-    }
+    fn own_catalog_has_more(&self) -> bool;
     /// Returns the name of one of these types whose input runs user-defined code, if any does.
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String>;
     /// Returns true if other sessions have run DDL since the session-local catalog was read.
     fn own_catalog_is_outdated(&self) -> bool;
     /// Returns true if any rule reads or limits usage over time, so that rows must be counted.
-    fn counts_usage(&self) -> bool {
-        false
-    }
-    /// Charges the rows and bytes that the client received to these budgets.
-    fn charge(&self, _now: Timestamp, _taken: (u64, u64), _budgets: &[Budget]) {}
-    /// Returns the name of a budget of the session's delegation that has no room for the statement.
-    fn exhausted_budget(&self, _facts: &StatementFacts, _now: Timestamp) -> Option<&'static str> {
-        None
-    }
-    /// Charges a statement to the session's delegation, and remembers the tags that it reads. Called
+    fn counts_usage(&self) -> bool;
+    /// Remembers the tags that a statement reads, for the session's delegation. Called
     /// before the statement is forwarded, so that no value reaches the agent earlier.
-    fn note_forwarded(&mut self, _decision: &StatementDecision, _now: Timestamp) {}
+    fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp);
     /// Remembers that an error shows a row of this relation.
-    fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
+    fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp);
     /// Returns true if the delegation has read a further tag since the last forwarded statement was
     /// decided.
-    fn has_read_more(&self, _now: Timestamp) -> bool {
-        false
-    }
-    /// Charges changed rows to the session's delegation. Returns false, and charges nothing, if they
-    /// exceed its budget.
-    fn charge_changed(&self, _rows: u64, _now: Timestamp) -> bool {
-        true
-    }
-    /// Charges the bits of masked values that rolled-back changes could have leaked.
-    fn charge_bits(&self, _now: Timestamp, _bits: u64) {}
-    /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.
-    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<LeakBudgetBalance> {
-        None
-    }
+    fn has_read_more(&self, now: Timestamp) -> bool;
     /// Returns true if a rule needs the planner's row estimate for this statement and it is not
     /// known yet.
-    fn wants_estimate(&self, _decision: &StatementDecision) -> bool {
-        false
-    }
+    fn wants_estimate(&self, decision: &PostgresDecision) -> bool;
     /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no
     /// estimate.
     fn rule_expecting(
         &mut self,
         text: &[u8],
-        _rows: Option<u64>,
+        rows: Option<u64>,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
-        self.rule(text, now)
-    }
+    ) -> Arc<PostgresDecision>;
     /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns
     /// true if a retry would be held for approval.
-    fn note_undone(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
-        false
-    }
+    fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool;
     /// Returns the detector that finds sensitive values in screened results.
-    fn detect(&self) -> Option<&dyn ValueDetector> {
-        None
-    }
+    fn detect(&self) -> Option<&dyn ValueDetector>;
     /// Returns the values to redact from messages sent by code in the database. `None` forwards the
     /// messages unchanged.
-    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>> {
-        None
-    }
+    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>>;
     /// Returns the columns that a statement with these facts reads, with their current masking.
-    fn columns_taken(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
-        Vec::new()
-    }
+    fn columns_taken(&self, facts: &StatementFacts) -> Vec<RetainedColumn>;
     /// Returns true if the column is masked more strictly now than when it was read.
-    fn is_narrower(&self, _taken: &RetainedColumn) -> bool {
-        false
-    }
-    /// Returns the balance of these budgets.
-    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
-        RemainingBudgets::default()
-    }
-}
-
-/// Permission to forward one statement. Only the session's admission step creates a permit, and
-/// forwarding consumes it.
-#[derive(Debug)]
-pub struct Permit {
-    _private: (),
-}
-
-impl Permit {
-    pub(crate) fn grant() -> Self {
-        Self { _private: () }
-    }
+    fn is_narrower(&self, taken: &RetainedColumn) -> bool;
+    /// Returns the session's budgets.
+    fn budgets(&self) -> &impl Budgets;
 }

@@ -14,20 +14,15 @@ mod omitted_masks;
 pub mod outbox;
 pub mod policy_gate;
 pub mod pre_approval;
-pub mod rate_limit;
 pub mod screen;
 mod secrets;
 pub mod session;
 mod stop_session;
 pub mod trace_context;
-pub mod usage_ledger;
 pub mod wire;
 
-pub use gate::{DecisionVersion, Gate, SessionNames, StatementDecision};
-pub use outbox::{
-    ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, Effect, EndReason, Journal, JournalFull,
-    Outbox,
-};
+pub use gate::{Gate, PostgresDecision, SessionNames};
+pub use outbox::{Effect, Outbox};
 pub use session::{
     ActivitySnapshot, BackendStatements, Session, SessionState, StepContext,
     client_message_bytes_max, closing, is_meaningful, login_change, lost_access, write_grace,

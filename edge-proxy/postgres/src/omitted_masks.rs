@@ -9,7 +9,7 @@ use std::sync::Arc;
 use writ_model::{Timestamp, Verdict};
 use writ_sql::{MaskWriteBack, ParameterValues, StatementHints};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::wire::frame::BindParameters;
 use crate::wire::{binary, frame};
 
@@ -44,11 +44,11 @@ pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> Para
 /// Returns `decision` with the SQL to send for these values.
 pub(crate) fn with_values(
     gate: &mut impl Gate,
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     values: &ParameterValues,
     now: Timestamp,
-) -> Arc<StatementDecision> {
-    let is_denied = |it: &StatementDecision| matches!(it.policy.verdict, Verdict::Deny(_));
+) -> Arc<PostgresDecision> {
+    let is_denied = |it: &PostgresDecision| matches!(it.policy.verdict, Verdict::Deny(_));
     if !matches!(values, ParameterValues::KeepColumns(_)) || is_denied(&decision) {
         return decision;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
-use writ_edge_postgres::usage_ledger::UsageLedger;
+use writ_enforcement::usage::ledger::UsageLedger;
 use writ_node::usage::{UsageTable, wire_count};
 use writ_node::{Clock, files};
 use writ_proto::v1;

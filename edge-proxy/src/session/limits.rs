@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use writ_edge_postgres::wire::write::DiagnosticMessage;
-use writ_edge_postgres::{EndReason, StepContext};
+use writ_edge_postgres::StepContext;
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::Timestamp;
 
 use crate::limits::LimitKind;

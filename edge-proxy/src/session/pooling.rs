@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use writ_edge_postgres::wire::write::DiagnosticMessage;
-use writ_edge_postgres::{EndReason, StepContext};
+use writ_edge_postgres::StepContext;
+use writ_enforcement::{DiagnosticMessage, EndReason};
 
 use crate::accept::acceptor::{
     ClientRefusal, client_encoding, connect, no_connection, put_parameter,

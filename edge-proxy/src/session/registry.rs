@@ -9,11 +9,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_audit::SessionProfile;
 use writ_edge_postgres::policy_gate::OwnSessionPredicate;
-use writ_edge_postgres::rate_limit::TokenBucket;
 use writ_edge_postgres::wire::startup::CancelRequest;
-use writ_edge_postgres::{
-    ActivitySnapshot, ApprovalUpdate, EndReason, FIRST_PROCESS_ID, StopRequest,
-};
+use writ_edge_postgres::{ActivitySnapshot, FIRST_PROCESS_ID, StopRequest};
+use writ_enforcement::throttle::rate_limit::TokenBucket;
+use writ_enforcement::{ApprovalUpdate, EndReason};
 use writ_model::config::EdgeConfig;
 use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};

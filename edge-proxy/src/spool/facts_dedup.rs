@@ -63,7 +63,7 @@ mod tests {
         Record, RecordBody, RecordedFacts, SessionProfile, StatementEffect, StatementProfile,
         TextValue,
     };
-    use writ_edge_postgres::Journal;
+    use writ_enforcement::Journal;
     use writ_model::{Epoch, StatementFacts};
 
     use super::*;

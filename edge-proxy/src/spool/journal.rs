@@ -11,7 +11,7 @@ use writ_audit::{
     SaltedDigest, SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
     is_lone_stream,
 };
-use writ_edge_postgres::{Journal, JournalFull};
+use writ_enforcement::{Journal, JournalFull};
 use writ_model::Timestamp;
 use writ_node::Clock;
 

@@ -5,8 +5,9 @@ pub use std::sync::Arc;
 
 pub use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 pub use writ_edge_postgres::policy_gate::state::DatabaseState;
-pub use writ_edge_postgres::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
+pub use writ_edge_postgres::policy_gate::{DatabaseStateSource, PolicyGate};
 pub use writ_edge_postgres::{Gate, SessionNames};
+pub use writ_enforcement::{Budgets, ConnectingClient};
 pub use writ_model::catalog::{Function, Volatility};
 pub use writ_model::config::{
     ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
@@ -18,6 +19,7 @@ pub use writ_model::{
     Verdict,
 };
 pub use writ_policy::Policies;
+pub use writ_testkit::config::principal;
 
 pub const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
 
@@ -33,18 +35,7 @@ impl DatabaseStateSource for Fixed {
     fn last_heard(&self, _: Timestamp) -> Timestamp {
         self.1
     }
-}
-
-pub fn principal(id: &str, groups: &[&str], behind: Option<&str>) -> Principal {
-    Principal {
-        id: id.parse().expect("id"),
-        display_name: id.into(),
-        groups: groups.iter().map(|g| g.parse().expect("group")).collect(),
-        on_behalf_of: behind.map(|b| b.parse().expect("id")),
-        disabled: false,
-        token_generation: 0,
-        temporary: Vec::new(),
-    }
+    crate::source_stubs!(ledger);
 }
 
 pub fn table(oid: u32, name: &str, columns: &[(&str, &str, char)]) -> Relation {
@@ -102,28 +93,6 @@ pub fn classified(relation: &str, column: &str, tag: Option<&str>) -> ColumnClas
     }
 }
 
-fn shop() -> Database {
-    Database {
-        name: "shop".parse().expect("name"),
-        environment: "prod".parse().expect("name"),
-        owner: "shop team".into(),
-        tags: BTreeMap::new(),
-        host: "localhost".into(),
-        port: 5432,
-        dbname: "shop".into(),
-        username: "app".into(),
-        credential: CredentialRef::None,
-        tls: UpstreamTls::Disable,
-        pooling: ConnectionPooling::Session,
-        session_attrs: writ_model::server::SessionAttrs::Any,
-        label: writ_model::label::LabelMode::None,
-        client_certificate: None,
-        roles: Vec::new(),
-        restricted: None,
-        writer: None,
-    }
-}
-
 pub fn state() -> Arc<DatabaseState> {
     state_with(&[])
 }
@@ -154,7 +123,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         classified("orders", "id", None),
         classified("orders", "status", None),
     ];
-    let database = shop();
+    let database = writ_testkit::config::shop();
     let principals = [
         principal("user:dana", &["developers"], None),
         principal("user:ada", &["admins"], None),

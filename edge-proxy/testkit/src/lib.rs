@@ -4,4 +4,5 @@
 pub mod fuzzing;
 pub mod gates;
 pub mod rig;
+mod stubs;
 pub mod workload;

@@ -8,9 +8,9 @@ use writ_audit::{
 };
 use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_edge_postgres::{
-    BackendStatements, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
-    StepContext,
+    BackendStatements, Effect, Gate, Outbox, Session, SessionNames, StepContext,
 };
+use writ_enforcement::{Journal, JournalFull};
 use writ_model::Timestamp;
 
 use crate::gates::{Arc, DatabaseState, NOW, gate_on, state};

@@ -4,12 +4,13 @@
 //! which principals exist or have a password.
 
 use bytes::{BufMut, BytesMut};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::{PrincipalKind, sqlstate};
 
 use crate::auth::oauthbearer::OAUTHBEARER;
 use crate::auth::scram::{ChannelBindingData, SCRAM, SCRAM_PLUS};
 use crate::wire::frame::{take_array, take_cstr};
-use crate::wire::write::{DiagnosticMessage, framed};
+use crate::wire::write::framed;
 
 /// AuthenticationCleartextPassword.
 const CLEARTEXT_PASSWORD: i32 = 3;

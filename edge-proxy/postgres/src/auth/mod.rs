@@ -1,7 +1,5 @@
-//! Client authentication: methods, SASL exchanges, certificates and limits on failed logins.
+//! Client authentication: methods and SASL exchanges.
 
-pub mod certificate;
 pub mod login;
-pub mod login_throttle;
 pub mod oauthbearer;
 pub mod scram;

@@ -4,10 +4,9 @@
 //! replies with the issuer's address, the client acknowledges it, and the exchange fails.
 
 use serde_json::json;
+use writ_enforcement::DiagnosticMessage;
 use writ_model::login::OauthIssuer;
 use writ_model::{Secret, sqlstate};
-
-use crate::wire::write::DiagnosticMessage;
 
 /// The mechanism's name.
 pub const OAUTHBEARER: &str = "OAUTHBEARER";

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::facts::WriteExtent;
 use writ_model::pre_approval::DigestList;
-use writ_model::{ColumnRef, StatementFacts, StatementKind, Verdict};
+use writ_model::{Catalog, ColumnRef, StatementFacts, StatementKind, Verdict};
 use writ_sql::{DryRunObstacle, ImpactContext};
 
 use super::{PolicyGate, definitions_digest};
-use crate::approval_support::{ApprovalSupport, ApprovedTemplate, parse_row_counts};
-use crate::gate::StatementDecision;
+use crate::approval_support::{ApprovalSupport, parse_row_counts};
+use crate::gate::PostgresDecision;
 
 impl PolicyGate {
     fn analyze<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
@@ -31,7 +32,7 @@ impl PolicyGate {
     }
 
     /// Returns true if a name in the statement could refer to a temporary relation or its type.
-    fn may_name_temporary(&self, decision: &StatementDecision) -> bool {
+    fn may_name_temporary(&self, decision: &PostgresDecision) -> bool {
         let text = String::from_utf8_lossy(&decision.text).to_lowercase();
         let is_named = |name: &String| text.contains(&name.to_lowercase()) || text.contains("u&");
         self.names.temp_relations.iter().any(is_named)
@@ -43,7 +44,7 @@ impl PolicyGate {
         let is_usable = |it: &&Arc<ApprovedTemplate>| {
             it.database == self.state.database.name
                 && self.now < it.usable_until
-                && it.terms.is_for(&self.actor)
+                && it.terms.is_for(self.authorization.actor())
         };
         self.current.approved_templates().iter().filter(is_usable).cloned().collect()
     }
@@ -51,10 +52,10 @@ impl PolicyGate {
 
 impl ApprovalSupport for PolicyGate {
     fn deployment(&self) -> Option<&writ_model::Delegation> {
-        Some(&*self.key.delegated.as_ref()?.delegation).filter(|it| it.deployment.is_some())
+        self.authorization.deployment()
     }
 
-    fn destroyed_data(&self, decision: &StatementDecision) -> Option<writ_sql::DestroyedData> {
+    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
         let allowance = &self.deployment()?.deployment.as_ref()?.allowance;
         let text = std::str::from_utf8(&decision.text)
             .ok()
@@ -64,14 +65,14 @@ impl ApprovalSupport for PolicyGate {
         Some(effects.destroyed).filter(|it| !it.0.is_empty())
     }
 
-    fn impact(&self, decisions: &[&StatementDecision]) -> Option<Impact> {
+    fn impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact> {
         let texts = decisions
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
         self.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
     }
 
-    fn check_dry_run(&self, decision: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
+    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
         if self.may_name_temporary(decision) {
             return Err(
                 "it may use a temporary table, which no other connection can see".to_owned()
@@ -92,8 +93,10 @@ impl ApprovalSupport for PolicyGate {
             extent: WriteExtent::Bounded,
             ..StatementFacts::default()
         };
-        let (subject, context) =
-            (self.state.subject(&self.actor), self.key.context(self.now, self.usage(self.now)));
+        let (subject, context) = (
+            self.state.inputs().subject(self.actor()),
+            self.authorization.request_context(self.now),
+        );
         match self
             .state
             .policies
@@ -109,19 +112,19 @@ impl ApprovalSupport for PolicyGate {
         parse_row_counts(row, self.catalog())
     }
 
-    fn matching_template(&self, decision: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
+    fn matching_template(&self, decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>> {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let covers = |it: &Arc<ApprovedTemplate>| {
             self.names.standard_conforming_strings
                 && writ_sql::matches_template(&it.sql, text)
                 && it.terms.search_path == self.permanent_path()
                 && !self.may_name_temporary(decision)
-                && it.is_intact(self.catalog())
+                && is_template_intact(it, self.catalog())
         };
         self.templates().into_iter().find(covers)
     }
 
-    fn may_use_time(&self, decision: &StatementDecision) -> bool {
+    fn may_use_time(&self, decision: &PostgresDecision) -> bool {
         writ_sql::may_use_time(
             &String::from_utf8_lossy(&decision.text),
             &decision.facts,
@@ -129,7 +132,7 @@ impl ApprovalSupport for PolicyGate {
         )
     }
 
-    fn calls_user_functions(&self, decision: &StatementDecision) -> bool {
+    fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
         let catalog = self.catalog();
         let is_called = |name: &String| {
             let (schema, name) = name.split_once('.').unwrap_or_default();
@@ -152,4 +155,11 @@ impl ApprovalSupport for PolicyGate {
         template.definitions =
             DigestList(vec![definitions_digest(sql, &template.search_path, self.catalog())]);
     }
+}
+
+/// Returns true if the objects that the template uses are defined in `catalog` as they were approved.
+#[must_use]
+pub fn is_template_intact(template: &ApprovedTemplate, catalog: &Catalog) -> bool {
+    let now = definitions_digest(&template.sql, &template.terms.search_path, catalog);
+    template.terms.definitions.0 == [now]
 }

@@ -15,7 +15,7 @@ use writ_policy::ColumnSensitivity;
 use writ_sql::{CatalogDependencies, NameContext, named_relations, reached};
 
 use super::{PolicyGate, estimable};
-use crate::gate::{CatalogView, StatementDecision};
+use crate::gate::{CatalogView, PostgresDecision};
 use crate::pre_approval;
 use crate::pre_approval::{ApprovedChange, DependencyAspect, DependencyDigests};
 
@@ -36,7 +36,7 @@ impl PolicyGate {
     pub(super) fn basis_now(&self) -> BasisInputs<'_> {
         BasisInputs {
             policies: &self.state.config.policies,
-            actor: &self.actor,
+            actor: self.authorization.actor(),
             catalog: self.catalog(),
             names: &self.sql_names,
             sensitive: self.sensitive().list(),
@@ -46,7 +46,7 @@ impl PolicyGate {
     /// See [`crate::Gate::footing`].
     pub(super) fn footing_of(
         &self,
-        decisions: &[&StatementDecision],
+        decisions: &[&PostgresDecision],
         seen: CatalogView,
     ) -> DependencyDigests {
         let mut facts = StatementFacts::default();
@@ -87,7 +87,7 @@ impl PolicyGate {
         }
         let (database, mut all) = (&self.state.database.name, Vec::clone(&all));
         all.retain(|change| {
-            change.principal == self.actor.principal.id
+            change.principal == self.actor().principal.id
                 && change.database == *database
                 && change.usable_until > self.now
         });
@@ -107,7 +107,7 @@ impl PolicyGate {
     }
 
     /// See [`crate::Gate::once_defined`].
-    pub(super) fn decision_of_known(&self, decision: &StatementDecision) -> Decision {
+    pub(super) fn decision_of_known(&self, decision: &PostgresDecision) -> Decision {
         use writ_model::OpaqueReason as R;
         let mut facts = StatementFacts::clone(&decision.facts);
         let is_new = |function: &String| {
@@ -122,8 +122,8 @@ impl PolicyGate {
         if facts.opaque.len() == decision.facts.opaque.len() {
             return Decision::clone(&decision.policy);
         }
-        let context = self.key.context(self.now, self.usage(self.now));
-        let subject = self.state.subject(&self.actor);
+        let context = self.authorization.request_context(self.now);
+        let subject = self.state.inputs().subject(self.actor());
         let used = self.sensitive().used(&facts);
         self.state.policies.decide(&subject, &context, &facts, &used)
     }
@@ -252,7 +252,7 @@ impl BasisInputs<'_> {
 
     /// Returns statements that, when prepared, make the server lock the objects that a statement
     /// references. They execute nothing.
-    pub(super) fn locks(&self, decision: &StatementDecision) -> Vec<String> {
+    pub(super) fn locks(&self, decision: &PostgresDecision) -> Vec<String> {
         if estimable(&decision.facts) {
             // Parsing a query or DML statement locks everything that it uses, including views and
             // their base relations.

@@ -6,29 +6,12 @@
 
 use std::sync::Arc;
 
-use writ_decision::connect;
 use writ_model::label::LabelText;
-use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
+use writ_model::{Denial, StatementFacts};
 use writ_sql::DefaultSearchPath;
 
-use super::state::{DatabaseState, ScopeKey};
 use super::{OwnSessionPredicate, PolicyGate};
 use crate::gate::{Gate, SessionNames};
-
-/// Checks that the principal may connect. Returns the actor and the session's limits, or the
-/// denial.
-pub(super) fn may_connect(
-    state: &DatabaseState,
-    key: &ScopeKey,
-    now: Timestamp,
-    usage: Usage,
-) -> Result<(Actor, Limits), Denial> {
-    let actor = key
-        .actor(&state.config, now)
-        .map_err(|e| Denial { reason: e.to_string(), next_step: "ask an administrator".into() })?;
-    let limits = connect(&state.policies, &state.subject(&actor), &key.context(now, usage))?;
-    Ok((actor, limits))
-}
 
 /// Returns the denial for a database that was removed from the configuration.
 pub(super) fn database_gone() -> Denial {
@@ -53,7 +36,7 @@ impl PolicyGate {
     /// Returns the role that the session must start with, or `None` for the edge's login role.
     #[must_use]
     pub fn role(&self) -> Option<&str> {
-        self.acting.as_deref()
+        self.authorization.role()
     }
 
     /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use writ_model::StatementFacts;
 
 use super::PolicyGate;
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 
 /// The most relations that a session remembers. The oldest are forgotten.
 const REMEMBERED_MAX: usize = 1_000;
@@ -20,7 +20,7 @@ pub(super) struct CreatedName {
 
 impl PolicyGate {
     /// Returns the names that these statements created, but that refer to older relations now.
-    pub(super) fn replaced_creations(&self, decisions: &[&StatementDecision]) -> BTreeSet<String> {
+    pub(super) fn replaced_creations(&self, decisions: &[&PostgresDecision]) -> BTreeSet<String> {
         let Some(earlier) = &self.earlier else { return BTreeSet::new() };
         let is_replaced = |name: &&(String, String)| {
             let created = earlier.created.iter().rfind(|it| it.name == **name);

@@ -1,11 +1,11 @@
 //! The uncached decision path. Calls [`writ_decision`] with this session's context and builds a
-//! `StatementDecision` from the result.
+//! `PostgresDecision` from the result.
 
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
 use writ_decision::simulation::CATALOG_CALL;
-use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, SessionRules, unknown};
+use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, unknown};
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
@@ -14,7 +14,7 @@ use writ_sql::{ShapeTemplate, StatementHints};
 
 use super::role_calls::RoleCall;
 use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 use crate::secrets;
 use crate::stop_session::StopRequest;
 
@@ -25,7 +25,7 @@ impl PolicyGate {
         text: &[u8],
         expected: Option<Option<u64>>,
         now: Timestamp,
-    ) -> StatementDecision {
+    ) -> PostgresDecision {
         let masks = match &self.scope.masks {
             Ok(masks) => masks,
             Err(denial) => return self.without_masks(text, denial.clone()),
@@ -69,17 +69,17 @@ impl PolicyGate {
         text: &str,
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
-    ) -> Option<StatementDecision> {
+    ) -> Option<PostgresDecision> {
         let (facts, sent, stops) = if let Some(stop) = StopRequest::read(text) {
             let is_own =
                 self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
             (stop.facts(), stop.sent(is_own), Some(stop))
         } else if text == CATALOG_CALL {
-            let sent = catalog_export::sent(&self.actor, &self.state, &self.names)?;
+            let sent = catalog_export::sent(self.authorization.actor(), &self.state, &self.names)?;
             (catalog_export::facts(), sent, None)
         } else {
             let request = RoleCall::read(text)?;
-            (request.facts(), request.sent(&self.state, self.key.login)?, None)
+            (request.facts(), request.sent(&self.state, self.login)?, None)
         };
         let mut decision = self.ruled(text.as_bytes(), facts, None, question, expected);
         decision.qualified = Some(sql_bytes(sent));
@@ -92,7 +92,7 @@ impl PolicyGate {
     /// fresh one (E5).
     pub(super) fn template(
         &self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         now: Timestamp,
     ) -> Option<ShapeTemplate> {
         let text = std::str::from_utf8(&decision.text).ok()?;
@@ -114,11 +114,11 @@ impl PolicyGate {
     /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs.
     pub(super) fn rule_on_facts(
         &self,
-        outer: &StatementDecision,
+        outer: &PostgresDecision,
         facts: StatementFacts,
         expected: Option<Option<u64>>,
         now: Timestamp,
-    ) -> StatementDecision {
+    ) -> PostgresDecision {
         let none = ColumnMasks::default();
         let masks = self.scope.masks.as_deref().unwrap_or(&none);
         let context = self.context_of(&outer.text, expected, now);
@@ -135,7 +135,7 @@ impl PolicyGate {
         RequestContext {
             rows_expected: expected.flatten(),
             rows_undone: self.rows_undone(text),
-            ..self.key.context(now, self.usage(now))
+            ..self.authorization.request_context(now)
         }
     }
 
@@ -145,15 +145,12 @@ impl PolicyGate {
         context: &'a RequestContext,
         masks: &'a ColumnMasks,
     ) -> DecisionRequest<'a> {
-        let session = SessionRules {
-            limits: &self.session_limits,
-            read_only: self.key.read_only,
-            role: self.acting.as_deref(),
-            label: self.connection.label.as_ref(),
-        };
-        let (policies, subject) = (&*self.state.policies, self.state.subject(&self.actor));
         DecisionRequest {
-            asker: PolicyContext { policies, subject, context, session },
+            asker: self.authorization.policy_context(
+                self.state.inputs(),
+                context,
+                self.connection.label.as_ref(),
+            ),
             names: &self.sql_names,
             catalog: self.catalog(),
             sensitive: self.sensitive(),
@@ -194,10 +191,10 @@ impl PolicyGate {
         &self,
         text: &[u8],
         facts: StatementFacts,
-        outer: Option<&StatementDecision>,
+        outer: Option<&PostgresDecision>,
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
-    ) -> StatementDecision {
+    ) -> PostgresDecision {
         let (answer, answered) = self.answer(question, &facts);
         // A deployment's guard has read the SQL, which the facts do not replace.
         let guarded = outer.filter(|_| {
@@ -207,7 +204,7 @@ impl PolicyGate {
         let (policy, sqlstate) =
             question.judge(&facts, guarded.map_or(answer, |it| Decision::clone(&it.policy)));
         let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
-        if let Some(StatementDecision { rewritten: Some(sql), masking, .. }) = outer {
+        if let Some(PostgresDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
         }
@@ -221,7 +218,7 @@ impl PolicyGate {
         inputs: Option<Arc<EncodedInputs>>,
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
-    ) -> StatementDecision {
+    ) -> PostgresDecision {
         if staleness::made(&decided.decision) {
             decided.sqlstate = sqlstate::UNAVAILABLE;
         }
@@ -256,7 +253,8 @@ impl PolicyGate {
         decision.expected = expected;
         if redacts {
             decision.redact_binds = true;
-            decision.profile = decision.profile.without_text().unwrap_or(decision.profile);
+            decision.common.profile =
+                decision.profile.without_text().unwrap_or(decision.common.profile);
         }
         decision
     }
@@ -268,14 +266,14 @@ impl PolicyGate {
         }
         let [schema, name] = [schema, name].map(|it| it.replace('"', "\"\""));
         let text = format!("TABLE \"{schema}\".\"{name}\"");
-        let context = self.key.context(self.now, self.usage(self.now));
+        let context = self.authorization.request_context(self.now);
         let question = self.question(&context, masks);
         let analysis = writ_sql::analyze(&text, question.catalog, question.names);
         question.ask(analysis.facts()).verdict != Verdict::Allow
     }
 
     /// Refuses a statement because the masks could not be evaluated (C5).
-    fn without_masks(&self, text: &[u8], denial: Denial) -> StatementDecision {
+    fn without_masks(&self, text: &[u8], denial: Denial) -> PostgresDecision {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
         self.plain_decision(
             text,
@@ -283,12 +281,8 @@ impl PolicyGate {
         )
     }
 
-    /// Builds a `StatementDecision` for a statement that uses no relation.
-    pub(super) fn plain_decision(
-        &self,
-        text: &[u8],
-        decided: DecisionOutcome,
-    ) -> StatementDecision {
+    /// Builds a `PostgresDecision` for a statement that uses no relation.
+    pub(super) fn plain_decision(&self, text: &[u8], decided: DecisionOutcome) -> PostgresDecision {
         statement_profile::decision(text, decided, &[], &ColumnMasks::default(), self.sensitive())
     }
 }
@@ -302,17 +296,13 @@ pub(super) fn sql_bytes(sql: String) -> Box<[u8]> {
 struct DecisionSource {
     /// The inputs to policy evaluation.
     inputs: Option<Arc<EncodedInputs>>,
-    /// The cached `StatementDecision` with the same facts, if the decision came from one.
-    known: Option<Arc<StatementDecision>>,
+    /// The cached `PostgresDecision` with the same facts, if the decision came from one.
+    known: Option<Arc<PostgresDecision>>,
 }
 
 /// Returns whether `decided` would give the decision `known`, which has the same facts, apart from the text. Every field is named,
 /// so that a new one cannot be left out of the comparison.
-fn is_built_from(
-    known: &StatementDecision,
-    decided: &DecisionOutcome,
-    masks: &ColumnMasks,
-) -> bool {
+fn is_built_from(known: &PostgresDecision, decided: &DecisionOutcome, masks: &ColumnMasks) -> bool {
     let DecisionOutcome {
         facts,
         decision,

@@ -6,7 +6,7 @@ use writ_model::facts::{DdlFacts, RowsUse};
 use writ_model::{OpaqueReason, StatementFacts};
 
 use crate::approver_view::PREPARED_BEFORE;
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 
 /// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
 /// overlooked.
@@ -62,10 +62,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
 }
 
 /// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).
-pub(super) fn tell_as(
-    decision: &mut StatementDecision,
-    prepared: &[Option<Arc<StatementDecision>>],
-) {
+pub(super) fn tell_as(decision: &mut PostgresDecision, prepared: &[Option<Arc<PostgresDecision>>]) {
     for before in prepared.iter().flatten() {
         decision.guesses = decision.guesses.max(before.guesses);
         decision.tries = decision.tries.max(before.tries);
@@ -76,8 +73,8 @@ pub(super) fn tell_as(
 /// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
 /// Parse message appears in no other record.
 pub(super) fn record_as(
-    decision: &mut StatementDecision,
-    prepared: &[Option<Arc<StatementDecision>>],
+    decision: &mut PostgresDecision,
+    prepared: &[Option<Arc<PostgresDecision>>],
 ) {
     let Some(mut text) = decision.profile.clear_text().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {

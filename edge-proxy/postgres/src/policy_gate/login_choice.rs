@@ -23,13 +23,13 @@ impl PolicyGate {
     /// Returns the login that the session connects with.
     #[must_use]
     pub fn login(&self) -> LoginKind {
-        self.key.login
+        self.login
     }
 
     /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
     pub(super) fn needed_login(&self) -> LoginKind {
         let database = &self.state.database;
-        let is_restricted = database.restricted.is_some() && self.key.read_only;
+        let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
         if !(is_restricted || database.writer.is_some())
             || self.deployment().is_some()
             || self.sees_sensitive_values()
@@ -46,7 +46,7 @@ impl PolicyGate {
 
     /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
     pub(super) fn keep_own_role(&mut self, names: &mut SessionNames) {
-        if self.key.login == LoginKind::Writer && !self.names.role.is_empty() {
+        if self.login == LoginKind::Writer && !self.names.role.is_empty() {
             self.connection.is_on_main_login = names.role != self.names.role;
             names.role.clone_from(&self.names.role);
         }
@@ -54,15 +54,14 @@ impl PolicyGate {
 
     /// If the masks cannot be evaluated, every column counts as hidden.
     fn sees_sensitive_values(&self) -> bool {
-        let mut key = ScopeKey { login: LoginKind::Main, ..self.key.clone() };
-        key.set_names(&SessionNames::default());
-        let scope = self.state.scope(key, &self.actor, self.now, self.usage(self.now));
+        let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
+        let scope = self.state.scope(key, &self.authorization, self.now);
         scope.masks.as_deref().is_ok_and(|masks| !hides_everything(masks, self.state.sensitive()))
     }
 
     /// Asks policy about creating, altering and dropping a table in each schema.
     fn may_define_without_approval(&self) -> bool {
-        let mut context = self.key.context(self.now, self.usage(self.now));
+        let mut context = self.authorization.request_context(self.now);
         // What an agent reads changes from statement to statement, and must not end its session.
         if let Some(delegated) = &mut context.delegated {
             Arc::make_mut(delegated).has_read.clear();
@@ -106,7 +105,7 @@ impl PolicyGate {
         facts: &StatementFacts,
     ) -> Option<Decision> {
         let denial =
-            self.state.roles.refusal((&self.state.database, self.catalog()), self.key.login, facts);
+            self.state.roles.refusal((&self.state.database, self.catalog()), self.login, facts);
         let moves = || {
             is_maintenance(facts)
                 || (needs_main_login(facts) && question.ask(facts).verdict != Verdict::Allow)

@@ -3,7 +3,6 @@
 
 mod approvals;
 mod basis;
-mod budgets;
 mod cache_budget;
 mod catalog_export;
 mod connection;
@@ -28,37 +27,38 @@ pub(crate) mod statement_profile;
 
 use std::sync::Arc;
 
+pub use approvals::is_template_intact;
 pub use basis::definitions_digest;
-use connection::{database_gone, may_connect};
+use connection::database_gone;
 use created_relations::CreatedName;
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
 use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
-pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
+pub use state_source::{DatabaseStateSource, OwnSessionPredicate};
 use writ_decision::simulation::CATALOG_CALL;
 use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
 pub use writ_decision::{hardening, override_bindings, sensitivity};
+use writ_enforcement::{Authorization, Budgets, ConnectingClient, DecisionVersion};
 use writ_model::config::LoginKind;
+use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, SessionChannel,
-    StatementFacts, StatementKind, Timestamp, Usage, Verdict,
+    Actor, BasisDigest, Catalog, Decision, Denial, StatementFacts, StatementKind, Timestamp,
+    Verdict,
 };
 use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
 
 use crate::approval_support::ApprovalSupport;
 use crate::gate::{
-    CatalogView, DecisionVersion, Gate, LeakBudgetBalance, LocalCatalogResult, RemainingBudgets,
-    RetainedColumn, SessionNames, StatementDecision,
+    CatalogView, Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
 use crate::message_redaction::RedactionRules;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
-use crate::usage_ledger::{UsageAccount, UsageLedger};
 
 /// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
 const DECISION_AGE: i64 = 10_000_000;
@@ -95,28 +95,27 @@ struct EarlierStatements {
 pub struct PolicyGate {
     current: Arc<dyn DatabaseStateSource>,
     state: Arc<DatabaseState>,
-    actor: Actor,
+    authorization: Authorization,
     names: Arc<SessionNames>,
     sql_names: NameContext,
-    key: ScopeKey,
+    /// See [`ScopeKey::chain`].
+    chain: Arc<BasisDigest>,
+    /// The login that the session connected with.
+    login: LoginKind,
+    /// The cache period, for rules that depend on time.
+    period: i64,
     /// The time of the last refresh.
     now: Timestamp,
     scope: Arc<DecisionScope>,
     own: Option<SessionLocalCatalog>,
     stale: StaleInputs,
     changes: refresh::InputChanges,
-    /// The limits set by the rules that allowed the connection.
-    session_limits: Box<Limits>,
-    ledger: Arc<UsageLedger>,
-    /// The accounts of the principal and of everyone it acts for.
-    accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
     /// Most sessions never need it.
     earlier: Option<Box<EarlierStatements>>,
     detect: Option<Arc<dyn ValueDetector>>,
     /// The shape of the statement being decided.
     shape: StatementShape,
     connection: ConnectionDetails,
-    acting: Option<String>,
     /// The search path that the role's sessions begin with.
     default_path: Arc<DefaultSearchPath>,
 }
@@ -130,56 +129,31 @@ impl PolicyGate {
         now: Timestamp,
     ) -> Result<Self, Denial> {
         let state = current.state().ok_or_else(database_gone)?;
-        let mut key = ScopeKey {
-            principal: client.principal,
-            chain: Arc::new(BasisDigest([0; 32])),
-            client_address: client.address,
-            application_name: client.application_name.into(),
-            authentication: client.authentication,
-            delegated: client.delegated,
-            role: String::new(),
-            search_path: Box::default(),
-            missing: Box::default(),
-            temp_relations: Box::default(),
-            temp_active: Box::default(),
-            standard_conforming_strings: true,
-            read_only: false,
-            login: LoginKind::Main,
-            period: period(&state, now),
-        };
-        let (ledger, detect) = (current.ledger(), current.detect());
-        let usage = ledger.account(&key.principal, now).last_hour(now);
-        let (actor, session_limits) = may_connect(&state, &key, now, usage)?;
-        let acting = writ_decision::role_of(&state.database, &actor, key.delegated.as_deref())?;
-        let is_query = key.delegated.as_ref().is_some_and(|it| it.channel == SessionChannel::Query);
-        key.read_only = session_limits.read_only || is_query;
-        key.chain = Arc::new(basis::of_chain(&actor));
+        let authorization = Authorization::connect(state.inputs(), client, current.ledger(), now)?;
+        let detect = current.detect();
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
+            chain: Arc::new(basis::of_chain(authorization.actor())),
+            login: LoginKind::Main,
+            period: period(&state, now),
             current,
             state,
-            actor,
+            authorization,
             names: Arc::default(),
             sql_names: NameContext::default(),
-            key,
             now,
             scope,
             own: None,
             stale: StaleInputs::default(),
             changes: refresh::InputChanges::default(),
-            session_limits: Box::new(session_limits),
-            ledger,
-            accounts: Box::default(),
             earlier: None,
             detect,
             shape: StatementShape::default(),
             connection: ConnectionDetails::default(),
-            acting,
             default_path: Arc::default(),
         };
         gate.stale = gate.staleness(now);
-        gate.open_accounts(now);
-        gate.key.login = gate.needed_login();
+        gate.login = gate.needed_login();
         gate.set_names(names);
         gate.rescope(now);
         Ok(gate)
@@ -188,23 +162,13 @@ impl PolicyGate {
     /// Returns the principal and its delegation chain.
     #[must_use]
     pub fn actor(&self) -> &Actor {
-        &self.actor
+        self.authorization.actor()
     }
 
     /// Returns true if the session is read-only. The caller must set this on the server at startup.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.key.read_only
-    }
-
-    fn open_accounts(&mut self, now: Timestamp) {
-        let all = std::iter::once(&self.actor.principal).chain(&self.actor.chain);
-        self.accounts = all.map(|p| (p.id.clone(), self.ledger.account(&p.id, now))).collect();
-    }
-
-    /// Returns the connected principal's usage in the last hour.
-    fn usage(&self, now: Timestamp) -> Usage {
-        self.accounts.first().map(|(_, account)| account.last_hour(now)).unwrap_or_default()
+        self.authorization.is_read_only()
     }
 
     /// The state in use.
@@ -213,13 +177,29 @@ impl PolicyGate {
         &self.state
     }
 
+    fn scope_key(&self) -> ScopeKey {
+        ScopeKey {
+            client: self.authorization.client().clone(),
+            chain: Arc::clone(&self.chain),
+            names: Arc::clone(&self.names),
+            read_only: self.is_read_only(),
+            login: self.login,
+            period: self.period,
+        }
+    }
+
     fn rescope(&mut self, now: Timestamp) {
         self.changes.stamp += 1;
         self.scope = match &self.own {
-            None => self.state.scope(self.key.clone(), &self.actor, now, self.usage(now)),
+            None => self.state.scope(self.scope_key(), &self.authorization, now),
             Some(own) => {
-                let (sensitive, at) = (own.sensitive.list(), (now, self.usage(now)));
-                let masks = self.state.masks(&self.key, &self.actor, at, sensitive, &own.catalog);
+                let masks = self.state.masks(
+                    self.login,
+                    &self.authorization,
+                    now,
+                    own.sensitive.list(),
+                    &own.catalog,
+                );
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
@@ -241,7 +221,7 @@ impl PolicyGate {
 
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
-    fn rule_shared(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
+    fn rule_shared(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         if self.rows_undone(text).is_some() {
             return Arc::new(self.decide(text, None, now));
         }
@@ -296,7 +276,7 @@ impl Gate for PolicyGate {
         std::mem::take(&mut self.changes.has_access_changed)
     }
 
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         self.rule_shared(text, now)
     }
 
@@ -305,14 +285,14 @@ impl Gate for PolicyGate {
         text: &[u8],
         hints: StatementHints,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         self.sql_names.hints = hints;
         let mut decision = self.decide(text, None, now);
         decision.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
         Arc::new(decision)
     }
 
-    fn basis(&self, decision: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
+    fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest {
         self.basis_now().digest(&decision.text, executes, &decision.facts)
     }
 
@@ -320,7 +300,7 @@ impl Gate for PolicyGate {
         self.approved_changes()
     }
 
-    fn footing(&self, decisions: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
+    fn footing(&self, decisions: &[&PostgresDecision], seen: CatalogView) -> DependencyDigests {
         self.footing_of(decisions, seen)
     }
 
@@ -330,9 +310,9 @@ impl Gate for PolicyGate {
 
     fn asking(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         policy: Decision,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let facts = StatementFacts {
             kinds: [StatementKind::Call].into(),
             statements: 1,
@@ -346,20 +326,20 @@ impl Gate for PolicyGate {
         )
     }
 
-    fn once_defined(&self, decision: &StatementDecision) -> Decision {
+    fn once_defined(&self, decision: &PostgresDecision) -> Decision {
         self.decision_of_known(decision)
     }
 
-    fn locks(&self, decision: &StatementDecision) -> Option<Vec<String>> {
+    fn locks(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
         Some(self.basis_now().locks(decision))
     }
 
     fn rule_execute(
         &mut self,
-        outer: &StatementDecision,
-        prepared: &[Option<Arc<StatementDecision>>],
+        outer: &PostgresDecision,
+        prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let mut facts = StatementFacts::clone(&outer.facts);
         for decision in prepared {
             match decision {
@@ -383,12 +363,7 @@ impl Gate for PolicyGate {
         writ_sql::function_call_text(self.catalog(), oid, arguments)
     }
 
-    fn refuse(
-        &mut self,
-        sqlstate: SqlState,
-        what: &str,
-        next_step: &str,
-    ) -> Arc<StatementDecision> {
+    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
@@ -407,10 +382,10 @@ impl Gate for PolicyGate {
 
     fn rule_as(
         &mut self,
-        before: &StatementDecision,
+        before: &PostgresDecision,
         names: &Arc<SessionNames>,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let (here, stamp) = (Arc::clone(&self.names), self.changes.stamp);
         let is_on_main_login = self.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
@@ -452,13 +427,12 @@ impl Gate for PolicyGate {
             hints: StatementHints::default(),
         };
         if names != *self.names {
-            self.key.set_names(&names);
             self.names = Arc::new(names);
             self.rescope(self.now);
         }
     }
 
-    fn wants_estimate(&self, decision: &StatementDecision) -> bool {
+    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
         decision.expected.is_none()
             && self.state.policies.wants_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
@@ -470,7 +444,7 @@ impl Gate for PolicyGate {
         text: &[u8],
         rows: Option<u64>,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let decision = Arc::new(self.decide(text, Some(rows), now));
         if !self.is_labelled(&decision.facts) && self.rows_undone(text).is_none() {
             self.scope.remember_text(&decision);
@@ -507,55 +481,39 @@ impl Gate for PolicyGate {
     }
 
     fn counts_usage(&self) -> bool {
-        self.state.policies.counts_usage() || self.key.person().is_some()
-    }
-
-    fn exhausted_budget(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
-        self.exhausted_by_delegation(facts, now)
+        self.state.policies.counts_usage() || self.authorization.client().person().is_some()
     }
 
     #[inline]
-    fn note_forwarded(&mut self, decision: &StatementDecision, now: Timestamp) {
+    fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
         if !facts.defined.creates.is_empty() {
             self.note_created(facts);
         }
-        if let Some(delegated) = &self.key.delegated {
+        if let Some(delegated) = &self.authorization.client().delegated {
             let earlier = self.earlier.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             earlier.used.iter().for_each(|it| it.note(&decision.text, facts));
-            self.charge_delegation(facts, now);
+            if let (None, Ok(masks)) = (self.deployment(), &self.scope.masks) {
+                let tags = writ_decision::tags_read(facts, self.sensitive(), masks);
+                self.authorization.accounts().remember_tags(&tags, now);
+            }
         }
     }
 
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
-        self.remember_quoted_row(relation, now);
-    }
-
-    fn has_read_more(&self, now: Timestamp) -> bool {
-        self.count_tags_read(now) > self.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
-    }
-
-    fn charge_changed(&self, rows: u64, now: Timestamp) -> bool {
-        self.charge_changed_rows(rows, now)
-    }
-
-    fn charge(&self, now: Timestamp, taken: (u64, u64), budgets: &[Budget]) {
-        budgets::charge(&self.accounts, budgets, now, taken);
-    }
-
-    fn charge_bits(&self, now: Timestamp, bits: u64) {
-        for (_, account) in &self.accounts {
-            account.charge_bits(now, bits);
+        if self.sensitive().has_untrusted(relation) {
+            self.authorization.accounts().remember_tags(&UNTRUSTED_TEXT.parse().ok(), now);
         }
     }
 
-    fn bits_left(&self, limits: &Limits, now: Timestamp) -> Option<LeakBudgetBalance> {
-        budgets::bits_left(&self.accounts, limits, now)
+    fn has_read_more(&self, now: Timestamp) -> bool {
+        self.authorization.accounts().tags_read(now).len()
+            > self.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
     }
 
-    fn left(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
-        budgets::left(&self.accounts, budgets, now)
+    fn budgets(&self) -> &impl Budgets {
+        self.authorization.accounts()
     }
 
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use writ_decision::role_of;
 use writ_model::Timestamp;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 
-use super::connection::{database_gone, may_connect};
+use super::connection::database_gone;
 use super::state::DatabaseState;
 use super::{PolicyGate, basis, period};
 
@@ -31,17 +30,19 @@ impl PolicyGate {
     /// Returns the limits and the notices of a session that starts now.
     #[must_use]
     pub fn session_terms(&self) -> writ_model::limits::SessionTerms {
-        let usage = self.ledger.account(&self.key.principal, self.now).last_hour(self.now);
-        self.state
-            .policies
-            .session_terms(&self.state.subject(&self.actor), &self.key.context(self.now, usage))
+        self.state.policies.session_terms(
+            &self.state.inputs().subject(self.actor()),
+            &self.authorization.request_context(self.now),
+        )
     }
 
     /// See [`crate::Gate::refresh`].
     #[inline]
     pub(super) fn take_newest(&mut self, now: Timestamp) -> Result<(), String> {
-        if self.key.delegated.is_some() {
-            self.follow_delegation(now)?;
+        if self.authorization.client().delegated.is_some()
+            && self.authorization.renew_delegation(now)?
+        {
+            self.rescope(now);
         }
         // Fast path for messages that arrive together: nothing has changed.
         if now == self.now && self.stale.is_not() && self.current.is_newest(&self.state) {
@@ -49,9 +50,9 @@ impl PolicyGate {
         }
         self.now = now;
         let stale = self.staleness(now);
-        let as_before = period(&self.state, now) == self.key.period
+        let as_before = period(&self.state, now) == self.period
             && stale == self.stale
-            && !self.actor.has_lost_access(now);
+            && !self.actor().has_lost_access(now);
         if as_before && self.current.is_newest(&self.state) {
             return Ok(());
         }
@@ -61,11 +62,11 @@ impl PolicyGate {
             self.state = state;
             return Ok(());
         }
-        if let Some(change) = state.roles.change_since(&self.state.roles, self.key.login) {
-            return Err(format!("the {} {change}", self.key.login.as_str()));
+        if let Some(change) = state.roles.change_since(&self.state.roles, self.login) {
+            return Err(format!("the {} {change}", self.login.as_str()));
         }
         let period = period(&state, now);
-        self.changes.has_access_changed |= (period != self.key.period
+        self.changes.has_access_changed |= (period != self.period
             && state.policies.looks_at_time())
             || state.config.policies != self.state.config.policies
             || !configured_overrides(&state).eq(configured_overrides(&self.state));
@@ -73,28 +74,15 @@ impl PolicyGate {
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;
         }
-        self.key.period = period;
-        let usage = self.usage(now);
-        let (actor, limits) =
-            may_connect(&self.state, &self.key, now, usage).map_err(|denial| denial.reason)?;
-        if limits.read_only && !self.key.read_only {
-            return Err("this principal's sessions are now read-only".into());
-        }
-        let role = role_of(&self.state.database, &actor, self.key.delegated.as_deref());
-        if role.map_err(|denial| denial.reason)? != self.acting {
-            return Err("this principal now uses a different database role".into());
-        }
-        if actor != self.actor {
+        self.period = period;
+        if self.authorization.renew(self.state.inputs(), now)? {
             self.changes.has_access_changed = true;
-            self.key.chain = Arc::new(basis::of_chain(&actor));
-            self.actor = actor;
-            self.open_accounts(now);
+            self.chain = Arc::new(basis::of_chain(self.actor()));
         }
-        *self.session_limits = limits;
         self.stale = stale;
         self.rescope(now);
         let login = self.needed_login();
-        if login != self.key.login {
+        if login != self.login {
             let login = login.as_str();
             return Err(format!(
                 "this principal's access has changed, so its sessions now use the {login}"
@@ -107,6 +95,6 @@ impl PolicyGate {
     fn goes_on_under(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
             && state.decides_as(&self.state)
-            && self.key.actor(&state.config, self.now).is_ok_and(|actor| actor == self.actor)
+            && self.authorization.has_same_actor(&state.config, self.now)
     }
 }

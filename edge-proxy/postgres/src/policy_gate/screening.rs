@@ -51,8 +51,8 @@ impl PolicyGate {
         now: Timestamp,
     ) -> BTreeSet<usize> {
         let ask = || {
-            let subject = self.state.subject(&self.actor);
-            let context = self.key.context(now, self.usage(now));
+            let subject = self.state.inputs().subject(self.actor());
+            let context = self.authorization.request_context(now);
             let masked = |tag: &writ_model::Tag| {
                 let all: Vec<ColumnSensitivity> = columns
                     .iter()

@@ -1,14 +1,13 @@
 //! Refuses statements when the edge's information is stale: it has had no contact with the control
 //! plane (E5), or could not read the database's catalog, for too long.
 
+use writ_enforcement::STALE_CONFIGURATION_RULE;
 use writ_model::config::StaleConfigAction;
 use writ_model::{Decision, Denial, DurationMs, StatementFacts, StatementKind as Kind, Timestamp};
 
 use super::PolicyGate;
 use crate::gate::CatalogFreshness;
 
-/// The rule id for refusals due to a stale configuration.
-const CONFIGURATION: &str = "stale-configuration";
 /// The rule id for refusals due to a stale catalog.
 const CATALOG: &str = "stale-catalog";
 /// The rule id for refusals because the transaction's snapshot has outdated definitions.
@@ -51,28 +50,27 @@ impl StaleInputs {
 
 /// Returns true if the decision is a refusal due to staleness.
 pub(super) fn made(decision: &Decision) -> bool {
-    decision.rules.iter().any(|rule| matches!(rule.as_str(), CONFIGURATION | CATALOG | TRANSACTION))
+    decision
+        .rules
+        .iter()
+        .any(|rule| matches!(rule.as_str(), STALE_CONFIGURATION_RULE | CATALOG | TRANSACTION))
 }
 
 impl PolicyGate {
     /// Returns the inputs that are stale at `now`.
     pub(super) fn staleness(&self, now: Timestamp) -> StaleInputs {
-        let configuration = self.state.environment().and_then(|rules| {
-            let behind = || now.since(self.current.last_heard(now));
-            (rules.when_stale != StaleConfigAction::GoOn && behind() > rules.staleness_max)
-                .then_some(rules.when_stale)
-        });
+        let configuration =
+            self.state.inputs().stale_action(|| now.since(self.current.last_heard(now)));
         let catalog = now.since(self.current.catalog_as_of()) > CATALOG_AGE_MAX;
         StaleInputs { configuration, catalog, unread: false }
     }
 
     /// Returns a refusal if the statement may not be decided on stale inputs.
     pub(super) fn stale_decision(&self, facts: &StatementFacts) -> Option<Decision> {
-        let refuses = |when| when == StaleConfigAction::Refuse || facts.is_strict();
-        if self.stale.configuration.is_some_and(refuses) {
-            let reason = "this edge has not heard from its control plane for longer than the environment allows";
-            let next = "ask an operator to restore the control plane, then retry";
-            return Some(self.stale_refusal(CONFIGURATION, reason, next));
+        if let Some(refusal) =
+            self.stale.configuration.and_then(|it| self.state.inputs().stale_refusal(it, facts))
+        {
+            return Some(refusal);
         }
         let ends = |kind: &Kind| matches!(kind, Kind::Transaction | Kind::Empty);
         if self.stale.catalog && !facts.kinds.iter().all(ends) {

@@ -1,16 +1,16 @@
-//! Builds a `StatementDecision`, including the constant part of the audit record and the columns shown to
+//! Builds a `PostgresDecision`, including the constant part of the audit record and the columns shown to
 //! approvers.
 
 use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
 use writ_decision::{DecisionOutcome, SensitiveColumns};
+use writ_enforcement::{StatementDecision, TouchedColumn, set_recorded_decision};
 use writ_model::{
     ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
-    Verdict,
 };
 
-use crate::gate::{LazyAsciiSql, StatementDecision, TouchedColumn};
+use crate::gate::{LazyAsciiSql, PostgresDecision};
 use crate::secrets;
 
 /// The maximum length of SQL to record verbatim, in bytes. Longer SQL is recorded as a digest.
@@ -23,7 +23,7 @@ pub(super) fn decision(
     by_triggers: &[RelationUse],
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
-) -> StatementDecision {
+) -> PostgresDecision {
     let masked = decided.reads_masks();
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
@@ -47,7 +47,7 @@ pub(super) fn decision(
     if masked {
         profile.masked_columns = masked_columns(&profile.reads);
     }
-    describe(&policy, &mut profile);
+    set_recorded_decision(&policy, &mut profile);
     let touched = touched(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
     let redact_binds = touched.iter().any(|c| !c.tag.is_empty())
@@ -59,19 +59,11 @@ pub(super) fn decision(
     }
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     add_writes(&mut profile.writes, uses(by_triggers, masks, sensitive));
-    StatementDecision {
+    PostgresDecision {
         guesses: masks.guesses(&facts).max(u32::from(asks_constraints)),
-        text: text.into(),
-        profile: EncodedStatement::from(&profile),
-        inputs: None,
-        facts: std::sync::Arc::new(facts),
-        policy: std::sync::Arc::new(policy),
-        sqlstate,
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
-        touched: touched.into(),
-        redact_binds,
         screen: None,
         tries,
         frees_keys,
@@ -80,6 +72,16 @@ pub(super) fn decision(
         written_back: written_back.into(),
         stops: None,
         ascii: LazyAsciiSql::default(),
+        common: StatementDecision {
+            text: text.into(),
+            profile: EncodedStatement::from(&profile),
+            inputs: None,
+            facts: std::sync::Arc::new(facts),
+            policy: std::sync::Arc::new(policy),
+            sqlstate,
+            touched: touched.into(),
+            redact_binds,
+        },
     }
 }
 
@@ -236,22 +238,6 @@ fn masked_columns(reads: &[record::RelationUse]) -> Vec<String> {
 
 fn opaque_part(reason: &writ_model::OpaqueReason) -> OpaquePart {
     OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
-}
-
-/// Writes a decision into a profile whose columns are complete. A statement is recorded as masked only if it
-/// read no sensitive column unmasked.
-pub(crate) fn describe(decision: &Decision, profile: &mut StatementProfile) {
-    let mut columns = profile.reads.iter().flat_map(|relation| &relation.columns);
-    let reveals = columns.any(|column| column.tag.is_some() && !column.masked);
-    (profile.decision, profile.reason) = match &decision.verdict {
-        Verdict::Allow if reveals || profile.masked_columns.is_empty() => {
-            (DecisionKind::Allow, String::new())
-        }
-        Verdict::Allow => (DecisionKind::Mask, String::new()),
-        Verdict::Hold(terms) => (DecisionKind::Hold, terms.reason.clone()),
-        Verdict::Deny(denial) => (DecisionKind::Deny, denial.reason.clone()),
-    };
-    profile.rules.clone_from(&decision.rules);
 }
 
 fn touched(profile: &StatementProfile) -> Vec<TouchedColumn> {

@@ -3,11 +3,10 @@
 use writ_model::{ApprovalId, Timestamp};
 
 use super::Session;
-use super::admission::PendingAdmission;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::protocol::replies::TransactionStatus;
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 
 /// The current state of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,18 +52,15 @@ impl<G: Gate> Session<G> {
         let (doing, decision) = self.doing();
         let shown = decision.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
-        ActivitySnapshot { doing, statements: self.recorder.statement_count, text }
+        ActivitySnapshot { doing, statements: self.enforcer.recorder.statement_count(), text }
     }
 
-    fn doing(&self) -> (SessionState, Option<&StatementDecision>) {
-        match &self.admission {
-            Some(PendingAdmission::Held(held)) => {
-                return (SessionState::Held { request: held.id.clone() }, Some(held.decision()));
-            }
-            Some(PendingAdmission::Recorded { run, .. }) => {
-                return (SessionState::Recording, Some(&run.decision));
-            }
-            None => {}
+    fn doing(&self) -> (SessionState, Option<&PostgresDecision>) {
+        if let Some(held) = self.enforcer.admission.held() {
+            return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
+        }
+        if let Some((_, run)) = self.enforcer.admission.recorded() {
+            return (SessionState::Recording, Some(&run.decision));
         }
         let running = self.replies.pending.iter().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
@@ -89,7 +85,7 @@ impl<G: Gate> Session<G> {
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
 /// needs no redaction.
-fn recorded_text(decision: &StatementDecision) -> Option<&[u8]> {
+fn recorded_text(decision: &PostgresDecision) -> Option<&[u8]> {
     let whole =
         || (decision.profile.keeps_text() && !decision.redact_binds).then_some(&*decision.text);
     decision.profile.clear_text().map(str::as_bytes).or_else(whole)

@@ -8,27 +8,31 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::{Permit, PreparePermit};
 use writ_model::Verdict;
 
 use super::admission::AdmissionOutcome;
 use super::login_change::routing;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::wire::frame::BindParameters;
 
+/// The permit and the record that a bound statement keeps for its first Execute.
+pub(crate) type AdmittedBind = (Permit, RunningStatement);
+
 /// The statements recorded at Bind in the current series, by portal name.
-pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, RunningStatement)>;
+pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, AdmittedBind)>;
 
 impl<G: Gate> Session<G> {
     /// Admits a Bind. The result has a `RunningStatement` if planning may run user-defined code.
     #[inline]
     pub(crate) fn admit_bound(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+    ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let facts = &decision.facts;
         let runs = !facts.functions.is_empty()
             && facts.runs_users_code()
@@ -46,25 +50,22 @@ impl<G: Gate> Session<G> {
     #[cold]
     fn admit_planned(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+    ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         // No portal exists yet, so nothing has locked the objects that the approved statement uses.
         let protocol = match decision.policy.verdict {
             Verdict::Hold(_) => ProtocolKind::Parse,
             _ => ProtocolKind::Execute,
         };
         match self.admit(decision, protocol, Some(bind), cx) {
-            AdmissionOutcome::Go(permit, run) => AdmissionOutcome::Go(permit, Some(Box::new(run))),
+            AdmissionOutcome::Go(permit, run) => {
+                AdmissionOutcome::Go(permit.for_preparing(), Some(Box::new((permit, run))))
+            }
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
             AdmissionOutcome::Wait => AdmissionOutcome::Wait,
         }
-    }
-
-    /// Keeps the record of a bound statement for its Execute.
-    pub(crate) fn note_planned(&mut self, portal: &[u8], run: RunningStatement) {
-        self.apart.planned.push_back((portal.into(), run));
     }
 
     #[inline]
@@ -76,15 +77,17 @@ impl<G: Gate> Session<G> {
     pub(crate) fn take_planned(
         &mut self,
         portal: &[u8],
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
         let planned = &mut self.apart.planned;
-        let is_it = |(name, run): &(Box<[u8]>, RunningStatement)| {
+        let is_it = |(name, (_, run)): &(Box<[u8]>, AdmittedBind)| {
             **name == *portal && Arc::ptr_eq(&run.decision, decision)
         };
-        let (_, run) = planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
-        Some(AdmissionOutcome::Go(Permit::grant(), RunningStatement { started: cx.now, ..run }))
+        let (_, (permit, mut run)) =
+            planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
+        run.started = cx.now;
+        Some(AdmissionOutcome::Go(permit, run))
     }
 
     /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
@@ -98,7 +101,7 @@ impl<G: Gate> Session<G> {
 
     #[cold]
     fn finish_planned(&mut self, cx: &mut StepContext<'_>) {
-        while let Some((_, run)) = self.apart.planned.pop_front() {
+        while let Some((_, (_, run))) = self.apart.planned.pop_front() {
             self.finish(&run, true, cx);
         }
     }

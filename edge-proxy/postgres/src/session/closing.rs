@@ -3,6 +3,7 @@
 //! A cancel request can arrive after the commit. A session that must end therefore waits for the answer to a statement
 //! that may commit. If no answer comes, the client is told that the outcome is unknown.
 
+use writ_enforcement::DiagnosticMessage;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, sqlstate};
 
@@ -12,7 +13,6 @@ use super::protocol::replies::{CopyInState, TransactionStatus};
 use super::{Session, StepContext};
 use crate::gate::Gate;
 use crate::wire::frame::{self, FrameScan};
-use crate::wire::write::DiagnosticMessage;
 
 /// The largest answer that a closing session waits for, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
@@ -35,7 +35,13 @@ impl SeriesProgress {
 /// Returns true if the server can commit a change without a further message from the edge.
 #[must_use]
 pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
-    match session.usage.meter.as_ref().map_or(&ImplicitTransaction::No, |meter| &meter.wrap) {
+    match session
+        .enforcer
+        .usage
+        .meter
+        .as_ref()
+        .map_or(&ImplicitTransaction::No, |meter| &meter.engine.wrap)
+    {
         ImplicitTransaction::No => {}
         ImplicitTransaction::Commit(_) => {
             return session

@@ -14,20 +14,15 @@ mod masking;
 mod pipeline;
 mod pooling;
 mod protocol;
-mod recording;
 mod running;
 
 pub use activity::{ActivitySnapshot, SessionState};
-use admission::PendingAdmission;
 use approval::dry_run::DryRunStep;
 use approval::pre_approval::ChangeTracker;
 pub use approval::settings::is_meaningful;
 use bind_admission::RecordedBinds;
 use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
 use freshness::{CatalogReloadState, FreshnessTracker};
-use limits::approved_rows::ApprovedLimits;
-use limits::throttle::StatementThrottle;
-use limits::usage::SessionUsage;
 use masking::rollback_oracle::UncommittedGuesses;
 pub use masking::running_access::{lost_access, write_grace};
 use masking::screening::ScreeningState;
@@ -38,15 +33,16 @@ use protocol::partial_frames::PartialFrames;
 use protocol::pending::PendingReply;
 use protocol::prepared_names::PreparedNames;
 use protocol::replies::{CopyInState, ReplyTracker};
-use recording::StatementRecorder;
-use writ_audit::SessionProfile;
+use writ_audit::{ProtocolKind, SessionProfile};
+use writ_enforcement::{ApprovalUpdate, DiagnosticMessage, EndReason, Enforcer, Engine, Journal};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{SessionId, Timestamp};
 
-use crate::gate::Gate;
-use crate::outbox::{ApprovalUpdate, Effect, EndReason, Journal, Outbox};
+use crate::gate::{Gate, PostgresDecision};
+use crate::outbox::{Effect, Outbox};
 use crate::session::approval::dry_run;
-use crate::wire::write::DiagnosticMessage;
+use crate::session::limits::metering::MeteredReply;
+use crate::wire::write::DiagnosticFrame;
 
 /// The largest Query or Parse message, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -65,9 +61,9 @@ pub(crate) const PORTAL_NAME_BYTES: usize = 63;
 pub const PREPARED_MAX: usize = 65_536;
 /// The maximum number of forwarded but unanswered messages per session.
 pub const PENDING_MAX: usize = 65_536;
-/// The maximum size of a bind value to record verbatim, in bytes. If any value is larger, only the
-/// number of values is recorded.
-pub const RECORDED_BIND_BYTES_MAX: usize = 64 * 1024;
+
+/// The enforcement state of a PostgreSQL session.
+pub(crate) type PostgresEnforcer = Enforcer<PostgresDecision, MeteredReply>;
 
 /// The external resources available to one step of a session.
 pub struct StepContext<'a> {
@@ -82,16 +78,13 @@ pub struct StepContext<'a> {
 /// A client session, whose statements are decided by the gate `G`.
 pub struct Session<G> {
     pub(crate) gate: G,
-    pub(crate) recorder: StatementRecorder,
+    pub(crate) enforcer: PostgresEnforcer,
     pub(crate) replies: ReplyTracker,
     pub(crate) prepared: PreparedNames,
     pub(crate) freshness: FreshnessTracker,
     pub(crate) frames: PartialFrames,
-    pub(crate) usage: SessionUsage,
-    pub(crate) admission: Option<PendingAdmission>,
     pub(crate) lease: ConnectionLease,
     pub(crate) screening: ScreeningState,
-    pub(crate) throttle: StatementThrottle,
     pub(crate) guesses: UncommittedGuesses,
     pub(crate) ddl_race: DdlRaceDetector,
     pub(crate) apart: Box<ColdSessionData>,
@@ -104,7 +97,6 @@ pub(crate) struct ColdSessionData {
     pub(crate) changes: ChangeTracker,
     pub(crate) planned: RecordedBinds,
     pub(crate) dry_run: Option<Box<DryRunStep>>,
-    pub(crate) approved: Box<ApprovedLimits>,
     pub(crate) described: Option<Box<CheckedDescriptions>>,
     /// Set if the session connected as the restricted role or the writer role.
     pub(crate) login: Option<Box<login_change::LimitedSession>>,
@@ -117,17 +109,14 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn new(gate: G, profile: SessionProfile, client_encoding: &str) -> Self {
         let mut session = Self {
+            enforcer: Enforcer::new(profile, gate.deployment()),
             gate,
-            recorder: StatementRecorder::new(profile),
             replies: ReplyTracker::default(),
             prepared: PreparedNames::default(),
             freshness: FreshnessTracker::default(),
             frames: PartialFrames::default(),
-            usage: SessionUsage::default(),
-            admission: None,
             lease: ConnectionLease::Own,
             screening: ScreeningState::default(),
-            throttle: StatementThrottle::default(),
             guesses: UncommittedGuesses::default(),
             ddl_race: DdlRaceDetector::default(),
             apart: Box::default(),
@@ -140,13 +129,13 @@ impl<G: Gate> Session<G> {
     /// Returns the session's identity and origin, as recorded.
     #[must_use]
     pub fn profile(&self) -> &SessionProfile {
-        &self.recorder.profile
+        self.enforcer.recorder.profile()
     }
 
     /// The session's id.
     #[must_use]
     pub fn id(&self) -> &SessionId {
-        &self.recorder.profile.session
+        &self.enforcer.recorder.profile().session
     }
 
     /// Returns true if any forwarded message is still unanswered.
@@ -175,26 +164,22 @@ impl<G: Gate> Session<G> {
     /// Returns the number of statements decided.
     #[must_use]
     pub fn statement_count(&self) -> u64 {
-        self.recorder.statement_count
+        self.enforcer.recorder.statement_count()
     }
 
     /// Returns true if a statement is held for approval.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        matches!(self.admission, Some(PendingAdmission::Held(_)))
+        self.enforcer.admission.held().is_some()
     }
 
     /// Returns true if the approved statement `number` is running, is about to run, or may continue
     /// in a portal.
     #[must_use]
     pub fn runs_approved(&self, number: u64) -> bool {
-        let about_to = match &self.admission {
-            Some(PendingAdmission::Recorded { run, .. }) => run.number == number,
-            Some(PendingAdmission::Held(_)) | None => false,
-        };
-        about_to
+        self.enforcer.admission.recorded().is_some_and(|(_, run)| run.number == number)
             || self.replies.pending.iter().any(|pending| pending.run_number() == Some(number))
-            || self.prepared.portals.values().any(|portal| portal.granted)
+            || self.prepared.portals.values().any(|portal| portal.grant.is_some())
     }
 
     /// Returns the sequence number of the record that must become durable before a statement is
@@ -204,12 +189,9 @@ impl<G: Gate> Session<G> {
     /// server reply, which a caller that waited only for the journal would never read.
     #[must_use]
     pub fn awaits_durable(&self) -> Option<u64> {
-        match self.admission {
-            Some(PendingAdmission::Recorded { seq, .. }) if seq > self.recorder.durable => {
-                Some(seq)
-            }
-            Some(PendingAdmission::Held(_)) => dry_run::unrecorded_intent(self),
-            Some(_) | None => None,
+        match self.enforcer.admission.recorded() {
+            Some((seq, _)) => Some(seq).filter(|seq| !self.enforcer.recorder.is_durable(*seq)),
+            None => self.enforcer.admission.held().and_then(|_| dry_run::unrecorded_intent(self)),
         }
     }
 
@@ -229,13 +211,13 @@ impl<G: Gate> Session<G> {
     /// closed safely.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.replies.is_quiet() && self.admission.is_none()
+        self.replies.is_quiet() && !self.enforcer.admission.is_pending()
     }
 
     /// Reports that the journal is durable up to `seq`. Call [`Session::on_client`] afterwards to
     /// resume a waiting statement.
     pub fn on_durable(&mut self, seq: u64) {
-        self.recorder.durable = self.recorder.durable.max(seq);
+        self.enforcer.recorder.on_durable(seq);
     }
 
     /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client`] afterwards.
@@ -247,11 +229,8 @@ impl<G: Gate> Session<G> {
     /// Delivers an update on the approval request of statement `number`. Call
     /// [`Session::on_client`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
-        // C4: an update on an abandoned request does not apply to its replacement.
-        if let Some(PendingAdmission::Held(held)) = &mut self.admission
-            && held.number == number
-        {
-            held.news(news, self.freshness.charset, cx.out);
+        if let Some(notice) = self.enforcer.admission.on_approval(number, news) {
+            notice.put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
         }
     }
 
@@ -262,12 +241,10 @@ impl<G: Gate> Session<G> {
         if self.cancel_waiting() {
             return false;
         }
-        let Some(PendingAdmission::Held(held)) = &mut self.admission else {
+        let Some(event) = self.enforcer.admission.on_cancel() else {
             return self.runs_for_client();
         };
-        held.end("cancelled by the client");
-        let id = held.id.clone();
-        cx.out.effects.push(Effect::CancelApproval { id, reason: "cancelled by the client" });
+        self.engine(ProtocolKind::Simple, None, cx).emit(event);
         self.is_locking()
     }
 

@@ -14,7 +14,7 @@ use super::protocol::extended_query::ExecuteMessage;
 use super::protocol::simple_query::QueryMessage;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.
@@ -24,7 +24,7 @@ pub(crate) enum LimitCheck {
     /// The pending replies must arrive first.
     Wait,
     /// The limits cannot be enforced.
-    Refused(Arc<StatementDecision>),
+    Refused(Arc<PostgresDecision>),
 }
 
 /// A client message that concerns a statement. The methods are the pipeline's steps, in order.
@@ -35,6 +35,8 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     type Ruled;
     /// The result of the admission step, which is tracked while the message is in flight.
     type Run;
+    /// The permission that forwarding the message needs.
+    type Permit;
 
     /// Returns the statement or portal name that the message defines, if any.
     fn new_name(&self) -> &[u8] {
@@ -53,7 +55,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<Self::Ruled, Arc<StatementDecision>>>;
+    ) -> Option<Result<Self::Ruled, Arc<PostgresDecision>>>;
 
     /// Checks that the message's limits can be enforced.
     fn bounds(
@@ -69,14 +71,14 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         session: &mut Session<G>,
         ruled: &Self::Ruled,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<Self::Run>;
+    ) -> AdmissionOutcome<Self::Permit, Self::Run>;
 
     /// Forwards the message. `found` has the results of the earlier steps, and `whole` the
     /// message's bytes.
     fn send(
         self,
         session: &mut Session<G>,
-        permit: Permit,
+        permit: Self::Permit,
         found: (Self::Ruled, Self::Run),
         whole: &[u8],
         cx: &mut StepContext<'_>,
@@ -150,7 +152,7 @@ impl<G: Gate> Session<G> {
     #[cold]
     fn refuse_request<R: StatementMessage<G>>(
         &mut self,
-        refused: &Arc<StatementDecision>,
+        refused: &Arc<PostgresDecision>,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {

@@ -1,58 +1,33 @@
 //! Encodes the messages that the edge itself sends to clients and servers.
 
 use bytes::{BufMut, BytesMut};
-use writ_model::sqlstate::SqlState;
+use writ_enforcement::DiagnosticMessage;
+use writ_model::sqlstate::{self};
 use writ_sql::Charset;
 
 /// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
 /// so the server itself raises the error, fails the transaction and skips to Sync.
 pub const REFUSED_TEXT: &[u8] = b"writ_refused";
 
-/// The fields of an ErrorResponse or NoticeResponse.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DiagnosticMessage {
-    /// `ERROR`, `FATAL` or `NOTICE`.
-    pub severity: &'static str,
-    /// The SQLSTATE.
-    pub code: SqlState,
-    /// The primary message.
-    pub message: String,
-    /// The DETAIL field, `rule=… request=… epoch=…`. Omitted if empty.
-    pub detail: String,
-    /// The HINT field, which suggests the next step. Omitted if empty.
-    pub hint: String,
-    /// The name of the PostgreSQL routine that would have raised the error, for clients that check
-    /// it. Omitted if empty.
-    pub routine: &'static str,
+/// The hint of a refusal that imitates a PostgreSQL error exactly. Such a refusal has no hint and no rule.
+pub(crate) const AS_THE_SERVER: &str = "";
+/// The PostgreSQL routine that reports a missing prepared statement. postgres.js checks for it and prepares the statement again.
+const STATEMENT_LOOKUP_ROUTINE: &str = "FetchPreparedStatement";
+
+/// Encodes a message as an ErrorResponse or a NoticeResponse.
+pub trait DiagnosticFrame {
+    /// Appends it as a frame with `tag`: `E` or `N`.
+    fn put(&self, tag: u8, out: &mut BytesMut);
+    /// Like `put`, but in the client's encoding.
+    fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut);
 }
 
-impl DiagnosticMessage {
-    /// An error that leaves the session usable.
-    #[must_use]
-    pub fn error(code: SqlState, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self {
-            severity: "ERROR",
-            code,
-            message: message.into(),
-            detail: String::new(),
-            hint: hint.into(),
-            routine: "",
-        }
-    }
-
-    /// An error that ends the session.
-    #[must_use]
-    pub fn fatal(code: SqlState, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { severity: "FATAL", ..Self::error(code, message, hint) }
-    }
-
-    /// Appends it as a frame with `tag`: `E` or `N`.
-    pub fn put(&self, tag: u8, out: &mut BytesMut) {
+impl DiagnosticFrame for DiagnosticMessage {
+    fn put(&self, tag: u8, out: &mut BytesMut) {
         self.put_in(Charset::UTF8, tag, out);
     }
 
-    /// Like `put`, but in the client's encoding.
-    pub fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
+    fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
         let field = |code: u8, text: &str, out: &mut BytesMut| {
             out.put_u8(code);
             cstr(&charset.write(text), out);
@@ -62,7 +37,9 @@ impl DiagnosticMessage {
             field(b'V', self.severity, out);
             field(b'C', self.code.0, out);
             field(b'M', &self.message, out);
-            let rest = [(b'D', &*self.detail), (b'H', &*self.hint), (b'R', self.routine)];
+            let is_lookup = self.code == sqlstate::UNKNOWN_STATEMENT && self.hint == AS_THE_SERVER;
+            let routine = if is_lookup { STATEMENT_LOOKUP_ROUTINE } else { "" };
+            let rest = [(b'D', &*self.detail), (b'H', &*self.hint), (b'R', routine)];
             for (code, text) in rest {
                 if !text.is_empty() {
                     field(code, text, out);

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use writ_audit::RecordedDelegation;
 use writ_audit::record::DELEGATION_VERSION;
 use writ_edge_postgres::auth::scram::ChannelBindingData;
-use writ_edge_postgres::policy_gate::ConnectingClient;
+use writ_enforcement::ConnectingClient;
 use writ_model::{
     AuthenticationFacts, DelegatedContext, Delegation, PrincipalId, SessionChannel, SessionId,
     sqlstate,

@@ -1,7 +1,8 @@
 //! The messages with which the edge completes a login.
 
 use bytes::{BufMut, BytesMut};
-use writ_edge_postgres::wire::write::{DiagnosticMessage, framed};
+use writ_edge_postgres::wire::write::{DiagnosticFrame, framed};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::Secret;
 use writ_model::sqlstate::SqlState;
 use writ_sql::Charset;

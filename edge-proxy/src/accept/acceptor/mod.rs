@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use backend::{connect, no_connection};
+pub(crate) use delegation::{ClientOrigin, connecting_client};
+pub(crate) use greeting::{client_encoding, put_parameter};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -16,8 +19,8 @@ use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, Sess
 use writ_edge_postgres::auth::scram;
 use writ_edge_postgres::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_postgres::wire::startup::{CancelRequest, StartupMessage};
-use writ_edge_postgres::wire::write::DiagnosticMessage;
 use writ_edge_postgres::{Session, SessionNames};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DatabaseName, PrincipalId, Secret, SessionChannel, SessionId, Timestamp};
@@ -43,10 +46,6 @@ use crate::upstream::pool::ServerGreeting;
 mod backend;
 mod delegation;
 mod greeting;
-
-pub(crate) use backend::{connect, no_connection};
-pub(crate) use delegation::{ClientOrigin, connecting_client};
-pub(crate) use greeting::{client_encoding, put_parameter};
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;

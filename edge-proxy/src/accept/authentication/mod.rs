@@ -6,18 +6,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use identity::PresentedCredential;
+pub use identity::VerifiedIdentity;
+pub(crate) use identity::client_cas;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_postgres::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
-use writ_edge_postgres::auth::login_throttle::{
-    LoginFailureKind, LoginThrottle, LoginVerdict, WAIT,
-};
+use writ_edge_postgres::auth::login::{self, AuthenticationRequest, LoginMethod, SaslInitial};
+use writ_edge_postgres::auth::oauthbearer;
 use writ_edge_postgres::auth::scram::{
     ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
 };
-use writ_edge_postgres::auth::{login, oauthbearer};
 use writ_edge_postgres::wire::startup::StartupMessage;
-use writ_edge_postgres::wire::write::DiagnosticMessage;
+use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::login::throttle::{LoginFailureKind, LoginThrottle, LoginVerdict, WAIT};
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
@@ -33,10 +34,6 @@ use crate::telemetry::metrics::EdgeMetrics;
 mod identity;
 #[cfg(test)]
 mod tests;
-
-use identity::PresentedCredential;
-pub use identity::VerifiedIdentity;
-pub(crate) use identity::client_cas;
 
 /// Maximum size of a password message or SASL response, in bytes.
 const PASSWORD_BYTES_MAX: usize = 8 * 1024;

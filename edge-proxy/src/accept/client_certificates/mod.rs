@@ -15,7 +15,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use writ_edge_postgres::auth::certificate::{CertificateSubjectNames, URI_PREFIX};
+use writ_enforcement::login::certificate::{CertificateSubjectNames, URI_PREFIX};
 use writ_model::config::EdgeConfig;
 use writ_model::login::{CertificateLogin, CertificateNames};
 use writ_model::{PrincipalId, Timestamp, sqlstate};

@@ -13,7 +13,8 @@ use writ_edge_postgres::wire::startup::{
     CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation,
     TLS_ACCEPTED, is_alpn_ours, is_direct_tls,
 };
-use writ_edge_postgres::wire::write::DiagnosticMessage;
+use writ_edge_postgres::wire::write::DiagnosticFrame;
+use writ_enforcement::DiagnosticMessage;
 
 use crate::stream::MaybeTls;
 

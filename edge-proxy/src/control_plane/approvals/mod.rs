@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
-use writ_edge_postgres::{ApprovalSubmission, ApprovalUpdate};
+use writ_enforcement::{ApprovalSubmission, ApprovalUpdate};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::PeerRole;

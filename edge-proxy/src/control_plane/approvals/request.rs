@@ -1,7 +1,6 @@
 //! Builds the message that requests an approval.
 
-use writ_edge_postgres::gate::TouchedColumn;
-use writ_edge_postgres::{ApprovalPurpose, ApprovalSubmission};
+use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, TouchedColumn};
 use writ_proto::v1;
 
 use super::ApprovalRequester;

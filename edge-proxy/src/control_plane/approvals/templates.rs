@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_postgres::approval_support::ApprovedTemplate;
-use writ_edge_postgres::policy_gate::DatabaseStateSource;
+use writ_edge_postgres::policy_gate::{DatabaseStateSource, is_template_intact};
+use writ_enforcement::ApprovedTemplate;
 use writ_model::{ApprovalId, Catalog, Timestamp};
 use writ_proto::v1;
 
@@ -46,14 +46,14 @@ impl ApprovalClient {
                 let Some(database) = databases.get(&template.database) else { continue };
                 let Some(now) = catalog(&database) else { continue };
                 if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
-                    || template.is_intact(&now)
+                    || is_template_intact(template, &now)
                 {
                     intact.insert(template.id.clone(), now);
                     continue;
                 }
                 // This edge's catalog may be older than the template.
                 if database.refresh().await
-                    && catalog(&database).is_some_and(|it| !template.is_intact(&it))
+                    && catalog(&database).is_some_and(|it| !is_template_intact(template, &it))
                 {
                     self.suspend(&template.id).await;
                 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_postgres::wire::write::DiagnosticMessage;
-use writ_edge_postgres::{Effect, EndReason, StepContext, closing};
+use writ_edge_postgres::{Effect, StepContext, closing};
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::{Timestamp, sqlstate};
 
-use super::time_limits;
-use super::{PooledLink, SessionTask, UpstreamLink};
+use super::{PooledLink, SessionTask, UpstreamLink, time_limits};
 use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
 use crate::session::listing::SHOWN_TEXT_BYTES_MAX;

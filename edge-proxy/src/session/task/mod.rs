@@ -10,8 +10,8 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use writ_edge_postgres::policy_gate::PolicyGate;
-use writ_edge_postgres::wire::write::DiagnosticMessage;
-use writ_edge_postgres::{EndReason, Outbox, Session, StepContext, closing};
+use writ_edge_postgres::{Outbox, Session, StepContext, closing};
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::sqlstate;
 use writ_node::Clock;
 

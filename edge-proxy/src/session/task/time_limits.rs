@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
-use writ_edge_postgres::wire::write::DiagnosticMessage;
-use writ_edge_postgres::{EndReason, SessionState};
+use writ_edge_postgres::SessionState;
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DurationMs, Timestamp};

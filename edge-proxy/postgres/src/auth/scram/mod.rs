@@ -8,11 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::Secret;
 use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
 use writ_model::sqlstate::{self, SqlState};
-
-use crate::wire::write::DiagnosticMessage;
 
 #[cfg(test)]
 mod tests;

@@ -2,24 +2,19 @@
 //! with them.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use writ_decision::hardening::LimitedRoles;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
-use writ_model::config::{
-    ActorError, Database, EdgeConfig, Environment, LoginKind, resolve_delegated,
-};
-use writ_model::{
-    Actor, AuthenticationFacts, BasisDigest, Catalog, ColumnMasks, DelegatedContext, Denial,
-    PrincipalId, StatementFacts, Timestamp, Usage,
-};
-use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+use writ_enforcement::{Authorization, ConnectingClient, PolicyInputs};
+use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
+use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
+use writ_policy::{ColumnSensitivity, Policies};
 use writ_sql::{ShapeTemplate, StatementShape};
 
 use super::cache_budget::{CacheBudget, SharedCacheUsage};
 use super::sensitivity::{KnownColumns, sensitive_columns};
-use crate::gate::{SessionNames, StatementDecision};
+use crate::gate::{PostgresDecision, SessionNames};
 use crate::message_redaction::RedactionRules;
 use crate::secrets;
 
@@ -166,9 +161,9 @@ impl DatabaseState {
         lock(&self.decided.scopes).len()
     }
 
-    pub(super) fn subject<'a>(&'a self, actor: &'a Actor) -> PolicySubject<'a> {
-        let is_protected = self.environment().is_none_or(Environment::is_protected);
-        PolicySubject { actor, database: &self.database, is_protected, epoch: self.config.epoch }
+    #[inline]
+    pub(super) fn inputs(&self) -> PolicyInputs<'_> {
+        PolicyInputs { config: &self.config, policies: &self.policies, database: &self.database }
     }
 
     /// Returns the shared catalog with its classifications.
@@ -184,16 +179,17 @@ impl DatabaseState {
     /// Returns the masks that apply to `actor`.
     pub(super) fn masks(
         &self,
-        key: &ScopeKey,
-        actor: &Actor,
-        (now, usage): (Timestamp, Usage),
+        login: LoginKind,
+        authorization: &Authorization,
+        now: Timestamp,
         sensitive: &[ColumnSensitivity],
         catalog: &Catalog,
     ) -> Result<ColumnMasks, Denial> {
-        let (subject, context) = (self.subject(actor), key.context(now, usage));
+        let (subject, context) =
+            (self.inputs().subject(authorization.actor()), authorization.request_context(now));
         let mut masks =
             writ_decision::masks(&self.policies, &subject, &context, sensitive, catalog)?;
-        if key.login != LoginKind::Main {
+        if login != LoginKind::Main {
             masks.restrict();
         }
         Ok(masks)
@@ -203,9 +199,8 @@ impl DatabaseState {
     pub(super) fn scope(
         &self,
         key: ScopeKey,
-        actor: &Actor,
+        authorization: &Authorization,
         now: Timestamp,
-        usage: Usage,
     ) -> Arc<DecisionScope> {
         let mut scopes = lock(&self.decided.scopes);
         if let Some(scope) = scopes.get(&key) {
@@ -214,14 +209,15 @@ impl DatabaseState {
         // Evict scopes of past periods, which are never used again, and of outdated chains, which
         // rarely are.
         let is_over = |known: &ScopeKey| {
-            let is_same_actor = known.principal == key.principal && known.person() == key.person();
+            let is_same_actor = known.client.principal == key.client.principal
+                && known.client.person() == key.client.person();
             known.period < key.period || (is_same_actor && known.chain != key.chain)
         };
         scopes.retain(|known, _| !is_over(known));
         if scopes.len() >= SCOPES_MAX {
             scopes.clear();
         }
-        let masks = self.masks(&key, actor, (now, usage), self.sensitive.list(), &self.catalog);
+        let masks = self.masks(key.login, authorization, now, self.sensitive.list(), &self.catalog);
         let masks = masks.map(|masks| kept_once(scopes.values(), masks));
         let scope = Arc::new(DecisionScope::new(masks, &self.decided.remembered));
         scopes.insert(key, Arc::clone(&scope));
@@ -243,60 +239,17 @@ fn kept_once<'a>(
 /// The inputs to a decision other than the SQL and the database state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ScopeKey {
-    pub(super) principal: PrincipalId,
+    pub(super) client: ConnectingClient,
     /// A digest of the principal and its delegation chain. Groups can change while the cache stays
     /// valid for other principals.
     pub(super) chain: Arc<BasisDigest>,
-    pub(super) client_address: Option<IpAddr>,
-    pub(super) application_name: Box<str>,
-    pub(super) authentication: Option<Arc<AuthenticationFacts>>,
-    pub(super) delegated: Option<Arc<DelegatedContext>>,
-    pub(super) role: String,
-    pub(super) search_path: Box<[String]>,
-    pub(super) missing: Box<[String]>,
-    pub(super) temp_relations: Box<[String]>,
-    pub(super) temp_active: Box<[String]>,
-    pub(super) standard_conforming_strings: bool,
+    pub(super) names: Arc<SessionNames>,
     /// True if the session started read-only. This is set on the server and cannot change.
     pub(super) read_only: bool,
     /// The login that the session connected with.
     pub(super) login: LoginKind,
     /// The cache period, for rules that depend on time. See `DECISION_AGE`.
     pub(super) period: i64,
-}
-
-impl ScopeKey {
-    /// Returns the person of the session's delegation, if it has one.
-    pub(super) fn person(&self) -> Option<&PrincipalId> {
-        self.delegated.as_ref()?.delegation.acts_for()
-    }
-
-    /// Resolves the session's principal and its chain, with the groups that they have at `now`.
-    pub(super) fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
-        Ok(resolve_delegated(config, &self.principal, self.person())?.at(now))
-    }
-
-    pub(super) fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
-        RequestContext {
-            now,
-            client_address: self.client_address,
-            application_name: self.application_name.to_string(),
-            authentication: self.authentication.clone(),
-            delegated: self.delegated.clone(),
-            usage,
-            rows_expected: None,
-            rows_undone: None,
-        }
-    }
-
-    pub(super) fn set_names(&mut self, names: &SessionNames) {
-        self.role.clone_from(&names.role);
-        self.search_path = names.search_path.as_slice().into();
-        self.missing = names.missing.as_slice().into();
-        self.temp_relations = names.temp_relations.as_slice().into();
-        self.temp_active = names.temp_active.as_slice().into();
-        self.standard_conforming_strings = names.standard_conforming_strings;
-    }
 }
 
 /// The masks and cached decisions for one `ScopeKey`.
@@ -314,17 +267,17 @@ pub(super) struct DecisionScope {
 
 /// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
 const SEEN_TEXTS: usize = 4_096;
-/// The overhead of a `StatementDecision` apart from its SQL, record and facts, in bytes.
+/// The overhead of a `PostgresDecision` apart from its SQL, record and facts, in bytes.
 const DECISION_BYTES: usize = 1_024;
 
 struct DecisionCache {
     /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
     /// there is room.
     noted: KnownFactsIndex,
-    by_text: HashMap<Box<[u8]>, Arc<StatementDecision>, ahash::RandomState>,
+    by_text: HashMap<Box<[u8]>, Arc<PostgresDecision>, ahash::RandomState>,
     /// A decision depends on the SQL only through its facts, so statements that differ in literals
     /// share one.
-    by_facts: HashMap<Arc<StatementFacts>, Arc<StatementDecision>, ahash::RandomState>,
+    by_facts: HashMap<Arc<StatementFacts>, Arc<PostgresDecision>, ahash::RandomState>,
     /// A direct-mapped table of the hashes of SQL that was seen once.
     seen: Vec<u64>,
     room: CacheBudget,
@@ -340,11 +293,11 @@ struct KnownFactsIndex {
 }
 
 /// The decision on another statement with the same facts, and this statement's qualified SQL.
-type TextDecision = (Arc<StatementDecision>, Option<Box<[u8]>>);
+type TextDecision = (Arc<PostgresDecision>, Option<Box<[u8]>>);
 
 /// The decision on one statement, and how to apply it to the others of its shape.
 struct ShapeDecision {
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     template: ShapeTemplate,
 }
 
@@ -354,7 +307,7 @@ impl KnownFactsIndex {
         Self { texts: HashMap::default(), shapes: HashMap::default(), room }
     }
 
-    fn insert(&mut self, decision: &StatementDecision, base: &Arc<StatementDecision>) {
+    fn insert(&mut self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {
         let bytes = decision.text.len() + decision.changed_sql().map_or(0, <[u8]>::len);
         self.make_room(bytes);
         let entry = (Arc::clone(base), decision.qualified.clone());
@@ -411,7 +364,7 @@ impl DecisionCache {
         self.seen.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
-    fn make_room(&mut self, decision: &StatementDecision) {
+    fn make_room(&mut self, decision: &PostgresDecision) {
         let size = size_of(decision);
         if !self.room.has(size) {
             // The index would keep the evicted decisions alive.
@@ -423,14 +376,14 @@ impl DecisionCache {
         self.room.take(size);
     }
 
-    fn keep(&mut self, decision: &Arc<StatementDecision>) {
+    fn keep(&mut self, decision: &Arc<PostgresDecision>) {
         self.make_room(decision);
         self.by_text.insert(decision.text.clone(), Arc::clone(decision));
     }
 }
 
-/// Estimates the memory that a `StatementDecision` uses, in bytes.
-fn size_of(decision: &StatementDecision) -> usize {
+/// Estimates the memory that a `PostgresDecision` uses, in bytes.
+fn size_of(decision: &PostgresDecision) -> usize {
     let inputs = decision.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
     let sent = decision.changed_sql().map_or(0, <[u8]>::len);
     3 * decision.text.len() + sent + decision.profile.len_bytes() + inputs + DECISION_BYTES
@@ -447,7 +400,7 @@ impl DecisionScope {
     }
 
     /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
-    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<StatementDecision>> {
+    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<PostgresDecision>> {
         let decisions = lock(&self.decisions);
         if let Some(decision) = decisions.by_text.get(text) {
             return Some(Arc::clone(decision));
@@ -468,7 +421,7 @@ impl DecisionScope {
         &self,
         shape: &StatementShape,
         text: &[u8],
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let mut decisions = lock(&self.decisions);
         let base = decisions.noted.shapes.get(shape.as_bytes())?.clone()?;
         let again = decisions.seen(text);
@@ -490,7 +443,7 @@ impl DecisionScope {
     pub(super) fn note_shape(
         &self,
         shape: &StatementShape,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         template: impl FnOnce() -> Option<ShapeTemplate>,
     ) {
         let key = shape.as_bytes();
@@ -505,19 +458,19 @@ impl DecisionScope {
     }
 
     /// Records that the statement of `decision` has the same facts as that of `base`.
-    pub(super) fn note(&self, decision: &StatementDecision, base: &Arc<StatementDecision>) {
+    pub(super) fn note(&self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {
         if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.decisions).noted.insert(decision, base);
         }
     }
 
     /// Returns the cached decision for exactly these facts.
-    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
+    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<PostgresDecision>> {
         lock(&self.decisions).by_facts.get(facts).cloned()
     }
 
     /// Caches a decision under its exact SQL only.
-    pub(super) fn remember_text(&self, decision: &Arc<StatementDecision>) {
+    pub(super) fn remember_text(&self, decision: &Arc<PostgresDecision>) {
         if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.decisions).keep(decision);
         }
@@ -525,7 +478,7 @@ impl DecisionScope {
 
     /// Caches a decision under its facts immediately, and under its SQL the second time that the
     /// SQL is seen.
-    pub(super) fn remember(&self, decision: &Arc<StatementDecision>) {
+    pub(super) fn remember(&self, decision: &Arc<PostgresDecision>) {
         if decision.text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }

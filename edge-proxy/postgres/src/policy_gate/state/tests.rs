@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use writ_audit::StatementProfile;
 use writ_audit::record::{DecisionKind, TextValue};
+use writ_enforcement::StatementDecision;
 use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::sqlstate::REFUSED;
 use writ_model::{Decision, Epoch, Limits, Verdict};
@@ -15,7 +16,7 @@ use crate::policy_gate::cache_budget::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
 const TEXTS: usize = 2_000;
 const TEXT_BYTES: usize = 32 * 1024;
 
-fn decision(text: &str) -> Arc<StatementDecision> {
+fn decision(text: &str) -> Arc<PostgresDecision> {
     let profile = StatementProfile {
         text: TextValue::Clear(text.to_owned()),
         kinds: vec![],
@@ -31,24 +32,10 @@ fn decision(text: &str) -> Arc<StatementDecision> {
         rewritten: false,
     };
     let facts = StatementFacts { functions: [text.to_owned()].into(), ..StatementFacts::default() };
-    Arc::new(StatementDecision {
-        text: text.as_bytes().into(),
-        facts: Arc::new(facts),
-        policy: Arc::new(Decision {
-            verdict: Verdict::Allow,
-            rules: vec![],
-            epoch: Epoch(1),
-            strict: false,
-            limits: Limits::default(),
-        }),
-        sqlstate: REFUSED,
+    Arc::new(PostgresDecision {
         rewritten: None,
         masking: crate::gate::MaskingEffect::default(),
         qualified: None,
-        profile: (&profile).into(),
-        inputs: None,
-        touched: Arc::from([]),
-        redact_binds: false,
         screen: None,
         parameters: writ_sql::ParameterValues::Unknown,
         frees_keys: false,
@@ -58,6 +45,22 @@ fn decision(text: &str) -> Arc<StatementDecision> {
         written_back: Box::default(),
         stops: None,
         ascii: crate::gate::LazyAsciiSql::default(),
+        common: StatementDecision {
+            text: text.as_bytes().into(),
+            facts: Arc::new(facts),
+            policy: Arc::new(Decision {
+                verdict: Verdict::Allow,
+                rules: vec![],
+                epoch: Epoch(1),
+                strict: false,
+                limits: Limits::default(),
+            }),
+            sqlstate: REFUSED,
+            profile: (&profile).into(),
+            inputs: None,
+            touched: Arc::from([]),
+            redact_binds: false,
+        },
     })
 }
 

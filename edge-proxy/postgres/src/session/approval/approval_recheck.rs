@@ -8,11 +8,11 @@
 //! Functions cannot be locked. One that is replaced after this check may still run.
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::{PreparePermit, RecheckState};
 use writ_model::facts::ValueRetention;
-use writ_model::{BasisDigest, StatementFacts, StatementKind, sqlstate};
+use writ_model::{StatementFacts, StatementKind, sqlstate};
 
-use crate::gate::{DecisionVersion, Gate, Permit, StatementDecision};
-use crate::session::admission::PendingAdmission;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::{DecisionReadiness, PROBE, Probe};
 use crate::session::limits::metering::ends_transactions;
@@ -22,22 +22,6 @@ use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
 use crate::wire::{frame, write};
 
-/// The state of the final check.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) enum RecheckState {
-    /// The check has not started.
-    #[default]
-    Open,
-    /// The server is taking the locks.
-    Locking,
-    /// The locks are held, and the catalog is being read.
-    Reading,
-    /// The definitions are fixed until the end of the transaction.
-    Done,
-    /// The check failed for this reason.
-    Failed(String),
-}
-
 /// Returns true if the server resolves the statement's names at Bind. Utility statements such as
 /// TRUNCATE resolve them when they run.
 fn is_planned(facts: &StatementFacts) -> bool {
@@ -46,17 +30,9 @@ fn is_planned(facts: &StatementFacts) -> bool {
     facts.executes.is_empty() && facts.kinds.iter().all(planned)
 }
 
-/// The basis on which approval was requested.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ApprovalBasis {
-    pub(in crate::session) basis: BasisDigest,
-    /// The stamp at which the basis was last verified.
-    stamp: DecisionVersion,
-}
-
 impl<G: Gate> Session<G> {
     /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
-    pub(crate) fn executed_texts(&self, decision: &StatementDecision) -> Vec<&[u8]> {
+    pub(crate) fn executed_texts(&self, decision: &PostgresDecision) -> Vec<&[u8]> {
         let mut texts: Vec<&[u8]> = Vec::new();
         for name in &decision.facts.executes {
             let name = name.as_bytes();
@@ -69,36 +45,12 @@ impl<G: Gate> Session<G> {
         texts
     }
 
-    /// Returns the current basis of a held statement.
-    pub(crate) fn asked_on(&self, decision: &StatementDecision) -> ApprovalBasis {
-        let basis = self.gate.basis(decision, &self.executed_texts(decision));
-        ApprovalBasis { basis, stamp: self.gate.stamp() }
-    }
-
-    /// Returns true if the basis of an approval request is unchanged, whatever else has changed
-    /// (E5).
-    pub(crate) fn still_stands(
-        &self,
-        asked_on: &mut ApprovalBasis,
-        decision: &StatementDecision,
-    ) -> bool {
-        if asked_on.stamp == self.gate.stamp() {
-            return true;
-        }
-        let now = self.asked_on(decision);
-        let stands = now.basis == asked_on.basis;
-        if stands {
-            *asked_on = now;
-        }
-        stands
-    }
-
     /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
     /// change, and `None` while the check is pending.
     pub(crate) fn sealed(
         &mut self,
         seal: &mut RecheckState,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
@@ -110,7 +62,10 @@ impl<G: Gate> Session<G> {
                     return None;
                 }
                 let planned = protocol == ProtocolKind::Execute && is_planned(&decision.facts);
-                if !planned && self.lock(&texts, cx) {
+                let Some(permit) = PreparePermit::new(decision) else {
+                    return Some(Err("policy now refuses the statement".to_owned()));
+                };
+                if !planned && self.lock(permit, &texts, cx) {
                     *seal = RecheckState::Locking;
                 } else {
                     *seal = RecheckState::Reading;
@@ -152,7 +107,7 @@ impl<G: Gate> Session<G> {
     /// that it cannot be rolled back afterwards.
     pub(crate) fn seal_for(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         if !(ends_transactions(&decision.facts) && self.may_be_undone(&decision.facts)) {
@@ -181,7 +136,7 @@ impl<G: Gate> Session<G> {
 
     /// Prepares and closes `texts` to take their locks, which last until the end of the
     /// transaction. Returns true if there are replies to wait for.
-    fn lock(&mut self, texts: &[String], cx: &mut StepContext<'_>) -> bool {
+    fn lock(&mut self, permit: PreparePermit, texts: &[String], cx: &mut StepContext<'_>) -> bool {
         let utf8 = self.server_reads_utf8();
         let readable = |text: &String| match utf8 || text.is_ascii() {
             true => Some(text.clone()),
@@ -191,7 +146,7 @@ impl<G: Gate> Session<G> {
         if texts.is_empty() {
             return false;
         }
-        let out = cx.out.statement(Permit::grant());
+        let out = cx.out.prepare(permit);
         for text in &texts {
             write::parse(PROBE, text.as_bytes(), &[], out);
             write::close(b'S', PROBE, out);
@@ -218,8 +173,8 @@ impl<G: Gate> Session<G> {
     }
 
     fn seal(&mut self) -> Option<&mut RecheckState> {
-        match &mut self.admission {
-            Some(PendingAdmission::Held(held)) => Some(&mut held.seal),
+        match self.enforcer.admission.held_mut() {
+            Some(held) => Some(&mut held.recheck),
             _ => self.freshness.looked.as_deref_mut().map(|looked| &mut looked.seal),
         }
     }
@@ -268,8 +223,8 @@ impl<G: Gate> Session<G> {
     /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
     /// would end.
     pub(crate) fn has_locks_to_keep(&self) -> bool {
-        let seal = match &self.admission {
-            Some(PendingAdmission::Held(held)) => Some(&held.seal),
+        let seal = match self.enforcer.admission.held() {
+            Some(held) => Some(&held.recheck),
             _ => self.freshness.looked.as_deref().map(|looked| &looked.seal),
         };
         seal.is_some_and(|seal| {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use writ_model::{Decision, RuleId, StatementKind, Verdict};
 
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 use crate::pre_approval::{
     ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, held_by, statement,
 };
@@ -80,7 +80,7 @@ impl ChangeProgress {
     /// if the statement needed an approval, because such DDL of others needs one too.
     pub(in crate::session) fn leave(
         &mut self,
-        ran: &StatementDecision,
+        ran: &PostgresDecision,
         now: &DependencyDigests,
         committed: bool,
     ) {

@@ -4,7 +4,7 @@ use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
 use super::change_progress::{ChangeProgress, on_main_login};
-use crate::gate::{CatalogView, Gate, StatementDecision};
+use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::statement;
 use crate::session::Session;
 use crate::wire::frame;
@@ -22,7 +22,7 @@ pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.
-pub(super) fn stops_others(facts: &StatementFacts) -> bool {
+pub(crate) fn stops_others(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let stops = |kind: &K| {
         matches!(
@@ -66,7 +66,7 @@ fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
 /// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
 /// or a cursor by name.
 pub(in crate::session) fn digests(
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
 ) -> Option<Vec<[u8; 32]>> {
     if !decision.facts.executes.is_empty() || !decision.facts.cursors.is_empty() {
@@ -79,17 +79,17 @@ pub(in crate::session) fn digests(
 }
 
 /// Returns true if the session's settings leave a statement's meaning unchanged, or if the approvers saw them.
-pub(super) fn fits_settings<G: Gate>(
+pub(crate) fn fits_settings<G: Gate>(
     session: &Session<G>,
     progress: &ChangeProgress,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
 ) -> bool {
     let settings = &session.apart.changes.otherwise;
     settings.keep_meaning(decision, None, || session.gate.may_use_time(decision))
         || settings.digest().is_some_and(|it| progress.lists(&it))
 }
 
-pub(super) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
+pub(crate) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
     progress.change.footing.things.contains_key(&on_main_login().0)
 }
 
@@ -97,7 +97,7 @@ pub(super) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
 /// that changes nothing may come anywhere in it.
 pub(in crate::session) fn belongs_to_change<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
 ) -> bool {
     if !session.follow_changes() {
         return false;
@@ -128,5 +128,5 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
 pub(in crate::session) fn is_within_change<G: Gate>(session: &Session<G>) -> bool {
     let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login);
     changes.any(|one| (1..one.change.statements.len()).contains(&one.now.next))
-        && session.follows_changes()
+        && !session.gate.approved_ahead().is_empty()
 }

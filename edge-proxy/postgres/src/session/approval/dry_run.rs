@@ -3,15 +3,15 @@
 //! A dry run is an execution. It is decided on a freshly read catalog, and its intent record is durable
 //! before it starts (E6).
 
-use writ_audit::{OutcomeRef, ProtocolKind, StatementEffect};
+use writ_audit::{ProtocolKind, StatementEffect};
+use writ_enforcement::{EngineDecision, IntentParts};
 use writ_model::approval::impact::DryRunResult;
 use writ_model::{JointDigest, Timestamp};
 
 use crate::approval_support::DryRunRequest;
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::recording::IntentParts;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 
@@ -41,7 +41,12 @@ impl<G: Gate> Session<G> {
             let rows = result
                 .counts()
                 .map(|counts| counts.0.values().map(|it| it.total()).fold(0, u64::saturating_add));
-            finish(self, (number, started), rows, cx);
+            self.enforcer.recorder.write_dry_run_outcome(
+                (number, started),
+                rows,
+                cx.journal,
+                cx.now,
+            );
             self.apart.dry_run = Some(Box::new(DryRunStep::Done(result)));
         }
     }
@@ -49,9 +54,9 @@ impl<G: Gate> Session<G> {
 
 /// Advances the dry run, and returns its result once it is over. Called again after each event.
 /// The flag beside the digest is [`DryRunRequest::is_recheck`].
-pub(super) fn advance<G: Gate>(
+pub(crate) fn advance<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
     purpose: (JointDigest, bool),
     cx: &mut StepContext<'_>,
@@ -72,7 +77,9 @@ pub(super) fn advance<G: Gate>(
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
         }
-        Some(DryRunStep::Recording { seq, request }) if seq <= session.recorder.durable => {
+        Some(DryRunStep::Recording { seq, request })
+            if session.enforcer.recorder.is_durable(seq) =>
+        {
             let number = request.number;
             cx.out.effects.push(Effect::DryRun(request));
             DryRunStep::Running { number, started: cx.now }
@@ -87,21 +94,28 @@ pub(super) fn advance<G: Gate>(
 fn has_open_transaction<G: Gate>(session: &Session<G>) -> bool {
     session.replies.transaction != TransactionStatus::Idle
         || session.apart.changes.has_run
-        || session.prepared.portals.values().any(|portal| portal.granted)
+        || session.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
 fn record<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
     (digest, is_recheck): (JointDigest, bool),
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
     let obstacles = session.gate.check_dry_run(decision)?;
-    let (number, values) = (session.recorder.next_number(), bind.unwrap_or_default());
+    let (number, values) = (session.enforcer.recorder.next_number(), bind.unwrap_or_default());
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
-    let parts = IntentParts { protocol, effect: StatementEffect::DryRun, approval: None, bind };
-    let seq = session.recorder.write_intent(number, decision, &parts, cx);
+    let parts = IntentParts {
+        number,
+        protocol,
+        effect: StatementEffect::DryRun,
+        approval: None,
+        values: bind,
+        is_masked: decision.is_masked(),
+    };
+    let seq = session.enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
     let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
     cx.out.effects.push(Effect::Sync(seq));
     let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
@@ -123,7 +137,7 @@ fn record<G: Gate>(
 pub(in crate::session) fn unrecorded_intent<G: Gate>(session: &Session<G>) -> Option<u64> {
     match session.apart.dry_run.as_deref()? {
         DryRunStep::Recording { seq, .. } => {
-            Some(*seq).filter(|seq| *seq > session.recorder.durable)
+            Some(*seq).filter(|seq| !session.enforcer.recorder.is_durable(*seq))
         }
         _ => None,
     }
@@ -132,32 +146,14 @@ pub(in crate::session) fn unrecorded_intent<G: Gate>(session: &Session<G>) -> Op
 /// Ends the dry run of a statement that is no longer held.
 pub(in crate::session) fn abandon<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
     match session.apart.dry_run.take().map(|step| *step) {
-        Some(DryRunStep::Recording { request, .. }) => {
-            finish(session, (request.number, cx.now), None, cx)
-        }
-        Some(DryRunStep::Running { number, started }) => {
-            finish(session, (number, started), None, cx)
-        }
+        Some(DryRunStep::Recording { request, .. }) => session
+            .enforcer
+            .recorder
+            .write_dry_run_outcome((request.number, cx.now), None, cx.journal, cx.now),
+        Some(DryRunStep::Running { number, started }) => session
+            .enforcer
+            .recorder
+            .write_dry_run_outcome((number, started), None, cx.journal, cx.now),
         _ => {}
     }
-}
-
-/// Writes the outcome. `rows` is the number of rows changed in all tables, if it was measured.
-fn finish<G: Gate>(
-    session: &mut Session<G>,
-    (number, started): (u64, Timestamp),
-    rows: Option<u64>,
-    cx: &mut StepContext<'_>,
-) {
-    session.recorder.scratch.name(number);
-    let outcome = OutcomeRef {
-        statement: &session.recorder.scratch.id,
-        sqlstate: None,
-        rows: rows.unwrap_or(0),
-        bytes_out: 0,
-        duration_us: u64::try_from(cx.now.0.saturating_sub(started.0)).unwrap_or(0),
-        cancelled: rows.is_none(),
-        command_tag: "ROLLBACK",
-    };
-    cx.journal.outcome(cx.now, &outcome);
 }

@@ -10,7 +10,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use writ_model::approval::impact::Impact;
+use writ_enforcement::{
+    ApprovalPurpose, ApproverView, ChangeSubmission, DiagnosticMessage, TouchedColumn, changes_rows,
+};
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
 use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
@@ -20,18 +22,14 @@ use super::change_statements::{
     digests, fits_settings, has_place, runs_on_main_login, stops_others,
 };
 use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
-use crate::approver_view::ApproverView;
-use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
-use crate::outbox::ApprovalPurpose;
+use crate::approver_view::approver_view;
+use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
 use crate::session::Session;
-use crate::session::admission::detail;
 use crate::session::approval::template;
-use crate::session::limits::metering::changes_rows;
 use crate::session::login_change::routing;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::wire::frame::BindParameters;
-use crate::wire::write::DiagnosticMessage;
 
 /// The number of DDL statements to remember in case they belong to a change that the edge has not
 /// received yet.
@@ -43,20 +41,20 @@ pub(crate) struct ChangeTracker {
     /// True if there is any state to track. Most transactions have none.
     follows: bool,
     /// The DDL and held statements of the open transaction, in order.
-    defined: Vec<Arc<StatementDecision>>,
+    defined: Vec<Arc<PostgresDecision>>,
     /// True if the open transaction may hold locks that block other sessions.
-    pub(super) locks: bool,
+    pub(crate) locks: bool,
     /// True if the open transaction, or one still in flight, has done more than read.
-    pub(super) has_run: bool,
+    pub(crate) has_run: bool,
     /// The progress through each available change, newest first.
     pub(super) begun: Vec<ChangeProgress>,
     /// The last DDL statement, until its resulting definitions have been read.
-    ran: Option<Arc<StatementDecision>>,
+    ran: Option<Arc<PostgresDecision>>,
     /// True if `ran` has been committed, so that other sessions may have run DDL after it.
     committed: bool,
     /// Recent DDL that needed no approval. It may be the start of a change that this edge has not
     /// received yet.
-    early: VecDeque<(Timestamp, Arc<StatementDecision>)>,
+    early: VecDeque<(Timestamp, Arc<PostgresDecision>)>,
     /// True if part of the transaction was rolled back or did not run.
     undone: bool,
     /// The session settings that change the meaning of statements.
@@ -126,13 +124,8 @@ impl<G: Gate> Session<G> {
         self.apart.changes.otherwise.note_startup(name, &text, OF_DRIVERS.contains(&name));
     }
 
-    /// Returns true if this session may run any pre-approved change.
-    pub(crate) fn follows_changes(&self) -> bool {
-        !self.gate.approved_ahead().is_empty()
-    }
-
     /// Updates the session's progress through each available change. Returns true if there is one.
-    pub(super) fn follow_changes(&mut self) -> bool {
+    pub(crate) fn follow_changes(&mut self) -> bool {
         self.apart.changes.follows = true;
         let approved = self.gate.approved_ahead();
         if approved.is_empty() {
@@ -166,7 +159,7 @@ impl<G: Gate> Session<G> {
     fn begin(
         &self,
         change: Arc<ApprovedChange>,
-        early: &VecDeque<(Timestamp, Arc<StatementDecision>)>,
+        early: &VecDeque<(Timestamp, Arc<PostgresDecision>)>,
     ) -> ChangeProgress {
         let usable_until = change.usable_until;
         let mut begun = ChangeProgress::new(change);
@@ -184,7 +177,7 @@ impl<G: Gate> Session<G> {
     /// Returns the pre-approved change and position that cover a held statement, if any.
     fn place_in_change(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
     ) -> Option<(ApprovalId, Range<usize>)> {
         if !self.follow_changes() {
@@ -205,7 +198,7 @@ impl<G: Gate> Session<G> {
     /// shown to approvers.
     pub(crate) fn purpose(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
@@ -226,7 +219,7 @@ impl<G: Gate> Session<G> {
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
     pub(crate) fn wait_or_leave(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
@@ -241,7 +234,7 @@ impl<G: Gate> Session<G> {
         }
         let on_main = whole.is_some();
         let defined = whole.unwrap_or_else(|| self.apart.changes.defined.clone());
-        let mut decisions: Vec<&StatementDecision> =
+        let mut decisions: Vec<&PostgresDecision> =
             defined.iter().map(|decision| &**decision).collect();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut before = String::new();
@@ -277,7 +270,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Tracks a statement that is being forwarded.
-    pub(crate) fn note_change(&mut self, decision: &Arc<StatementDecision>, now: Timestamp) {
+    pub(crate) fn note_change(&mut self, decision: &Arc<PostgresDecision>, now: Timestamp) {
         let facts = &decision.facts;
         self.apart.changes.follows = true;
         self.apart.changes.has_run = true;
@@ -320,22 +313,10 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// The content of a pre-approval request for a whole change, or of a proposed template.
-pub(crate) struct ChangeSubmission {
-    pub(crate) purpose: ApprovalPurpose,
-    pub(crate) impact: Option<Impact>,
-    pub(crate) terms: HoldTerms,
-    pub(crate) rules: Vec<String>,
-    pub(crate) kinds: Vec<&'static str>,
-    pub(crate) touched: Vec<TouchedColumn>,
-    pub(crate) objects: Vec<String>,
-    pub(crate) shown: ApproverView,
-}
-
 impl<G: Gate> Session<G> {
     /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
     /// that the objects created by earlier statements exist.
-    pub(super) fn judge_change(
+    pub(crate) fn judge_change(
         &mut self,
         file: &str,
         now: Timestamp,
@@ -350,7 +331,7 @@ impl<G: Gate> Session<G> {
                 next,
             )
         })?;
-        let mut decisions: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
+        let mut decisions: Vec<Arc<PostgresDecision>> = Vec::with_capacity(written.len());
         let mut terms: Option<HoldTerms> = None;
         let mut rules: Vec<String> = Vec::new();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
@@ -404,7 +385,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns the reason and a hint if a statement cannot be pre-approved.
-    fn why_not_ahead(&self, decision: &StatementDecision) -> Option<(&'static str, &'static str)> {
+    fn why_not_ahead(&self, decision: &PostgresDecision) -> Option<(&'static str, &'static str)> {
         let facts = &decision.facts;
         let changes = has_place(facts);
         // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
@@ -461,11 +442,11 @@ impl<G: Gate> Session<G> {
         &self,
         file: &str,
         (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
-        decisions: &[Arc<StatementDecision>],
+        decisions: &[Arc<PostgresDecision>],
         terms: HoldTerms,
         rules: Vec<String>,
     ) -> Result<ChangeSubmission, DiagnosticMessage> {
-        let all: Vec<&StatementDecision> = decisions.iter().map(|decision| &**decision).collect();
+        let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
         let mut footing = self.gate.footing(&all, CatalogView::Everywhere);
         footing
             .things
@@ -483,7 +464,7 @@ impl<G: Gate> Session<G> {
                 "split it into several requests",
             ));
         }
-        let shown = ApproverView::new(file.as_bytes(), &[], BindParameters::default(), false);
+        let shown = approver_view(file.as_bytes(), &[], BindParameters::default(), false);
         if let Some(too_large) = shown.refusal() {
             return Err(too_large);
         }
@@ -513,7 +494,7 @@ impl<G: Gate> Session<G> {
 }
 
 /// Returns true if a statement stores masked values, or uses them to select the rows to change.
-pub(crate) fn works_on_masks(decision: &StatementDecision) -> bool {
+pub(crate) fn works_on_masks(decision: &PostgresDecision) -> bool {
     use StatementKind as K;
     let stores =
         |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
@@ -529,29 +510,4 @@ fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
         Some(all) => all.merge(&one),
         None => *all = Some(one),
     }
-}
-
-/// Returns the error for a statement that needs approval but could not be held.
-pub(crate) fn run_later(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
-        sqlstate::REFUSED,
-        "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
-        format!(
-            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}{}",
-            super::deployment::suggestion(decision)
-        ),
-    );
-    message.detail = detail(decision, Some(id));
-    message
-}
-
-/// Returns the response to a pre-approval request.
-pub(crate) fn asked(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
-        sqlstate::REFUSED,
-        format!("approval {id} was requested; nothing has run yet"),
-        format!("run the change once it is approved: writ approvals show {id}"),
-    );
-    message.detail = detail(decision, Some(id));
-    message
 }

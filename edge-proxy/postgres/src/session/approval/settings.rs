@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use writ_model::facts::{RelationUse, SessionEffect};
 use writ_model::{StatementFacts, StatementKind};
 
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 use crate::wire::frame::{self, BindParameters};
 
 /// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
@@ -153,10 +153,7 @@ fn is_real_zone(value: &str) -> bool {
         && offsets.next().is_none()
 }
 
-fn may_depend_on_date_order(
-    decision: &StatementDecision,
-    bind: Option<BindParameters<'_>>,
-) -> bool {
+fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParameters<'_>>) -> bool {
     let mut values = Vec::new();
     frame::walk_values(bind.unwrap_or_default().tail, |_, value| {
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
@@ -329,7 +326,7 @@ impl MeaningfulSettings {
     /// Returns true if a statement means the same under these settings as under the default ones.
     pub(crate) fn keep_meaning(
         &self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         may_use_time: impl FnOnce() -> bool,
     ) -> bool {

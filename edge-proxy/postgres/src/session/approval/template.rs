@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::{ApprovalPurpose, ApprovedTemplate, ChangeSubmission, DiagnosticMessage};
 use writ_model::approval::template::TemplateProposal;
 use writ_model::facts::SessionEffect;
 use writ_model::pre_approval::{DigestList, PreApproval, USABLE};
@@ -9,15 +10,11 @@ use writ_model::{
     HoldTerms, PrincipalKind, StatementFacts, StatementKind as Kind, Timestamp, Verdict, sqlstate,
 };
 
-use super::pre_approval::ChangeSubmission;
 use super::settings::reads_session;
-use crate::approval_support::ApprovedTemplate;
-use crate::approver_view::ApproverView;
-use crate::gate::{Gate, StatementDecision};
-use crate::outbox::ApprovalPurpose;
+use crate::approver_view::approver_view;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::Session;
 use crate::wire::frame::BindParameters;
-use crate::wire::write::DiagnosticMessage;
 
 /// The group that approves a template whose statement no rule holds for its proposer.
 const DEFAULT_APPROVERS: &str = "dba";
@@ -38,9 +35,9 @@ fn can_be_template(facts: &StatementFacts) -> bool {
 
 /// Returns the template under which a held statement may run. A statement that has just exceeded
 /// its template's row limit gets none, so that people can approve it.
-pub(super) fn covering<G: Gate>(
+pub(crate) fn covering<G: Gate>(
     session: &Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
 ) -> Option<Arc<ApprovedTemplate>> {
     let may_match = matches!(&decision.policy.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
@@ -50,12 +47,16 @@ pub(super) fn covering<G: Gate>(
             .changes
             .otherwise
             .keep_meaning(decision, bind, || session.gate.may_use_time(decision))
-        && !session.apart.approved.has_exceeded(decision, bind);
+        && !session
+            .enforcer
+            .admission
+            .approved
+            .has_exceeded(decision, bind.unwrap_or_default().tail);
     may_match.then(|| session.gate.matching_template(decision))?
 }
 
 /// Checks a proposed template. Its approvers are those that its statement would need.
-pub(super) fn judge<G: Gate>(
+pub(crate) fn judge<G: Gate>(
     session: &mut Session<G>,
     json: &str,
     now: Timestamp,
@@ -65,7 +66,7 @@ pub(super) fn judge<G: Gate>(
     let invalid = |why: String| {
         refused(format!("invalid template: {why}"), "correct the file, and propose it again")
     };
-    if session.recorder.profile.principal.kind() == PrincipalKind::Agent {
+    if session.enforcer.recorder.profile().principal.kind() == PrincipalKind::Agent {
         return Err(refused(
             "an agent cannot propose a template".to_owned(),
             "ask the person you act for",
@@ -73,7 +74,7 @@ pub(super) fn judge<G: Gate>(
     }
     let TemplateProposal { sql, mut template } =
         serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
-    let shown = ApproverView::new(sql.as_bytes(), &[], BindParameters::default(), false);
+    let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.refusal().map_or(Ok(()), Err)?;
     template.check().map_err(invalid)?;
     let decision = session.gate.rule(sql.as_bytes(), now);

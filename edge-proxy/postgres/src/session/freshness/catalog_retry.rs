@@ -4,7 +4,7 @@
 
 use writ_model::{OpaqueReason, Verdict};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -13,7 +13,7 @@ use crate::session::{Session, StepContext};
 const LOOKED_MAX: usize = 8;
 
 /// Returns true if a newer catalog could change this refusal.
-fn may_be_outdated(decision: &StatementDecision) -> bool {
+fn may_be_outdated(decision: &PostgresDecision) -> bool {
     use OpaqueReason as R;
     let by_names = |reason: &R| match reason {
         R::UnknownRelation(_)
@@ -42,7 +42,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn look_again(
         &mut self,
         text: &[u8],
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> bool {
         if !may_be_outdated(decision)

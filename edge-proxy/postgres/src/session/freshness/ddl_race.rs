@@ -7,21 +7,22 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::{
+    CutoffReason, DecisionVersion, DiagnosticMessage, EndReason, StatementDecision,
+};
 use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
-use crate::gate::{CatalogFreshness, CatalogView, DecisionVersion, Gate, StatementDecision};
-use crate::outbox::{Effect, EndReason};
+use crate::gate::{CatalogFreshness, CatalogView, Gate, PostgresDecision};
+use crate::outbox::Effect;
 use crate::pre_approval::DependencyDigests;
-use crate::session::admission::detail;
 use crate::session::compact_timestamp::CompactTimestamp;
-use crate::session::limits::cutoff::CutoffReason;
+use crate::session::limits::metering::ends_transactions;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
-use crate::wire::frame;
-use crate::wire::frame::{FrameHeader, FrameScan};
-use crate::wire::write::DiagnosticMessage;
+use crate::wire::frame::{self, FrameHeader, FrameScan};
+use crate::wire::write::DiagnosticFrame;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
 /// for earlier statements in its query string.
@@ -285,14 +286,14 @@ impl<G: Gate> Session<G> {
         self.ended.is_some()
     }
 
-    fn footing_of(&self, running: &[Arc<StatementDecision>]) -> DependencyDigests {
-        let running: Vec<&StatementDecision> = running.iter().map(|decision| &**decision).collect();
+    fn footing_of(&self, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
+        let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
         self.gate.footing(&running, CatalogView::Elsewhere)
     }
 
     /// Returns true if a statement in flight would now be sent with the same SQL and the same
     /// screening.
-    fn would_go_on(&mut self, decision: &Arc<StatementDecision>, cx: &StepContext<'_>) -> bool {
+    fn would_go_on(&mut self, decision: &Arc<PostgresDecision>, cx: &StepContext<'_>) -> bool {
         let texts = statements_run_by(self, decision);
         let names = Arc::clone(self.gate.names());
         texts.iter().all(|before| {
@@ -313,8 +314,12 @@ impl<G: Gate> Session<G> {
         let lasts =
             |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.decision));
         let lasts = self.replies.pending.iter().any(lasts);
-        if self.usage.meter.is_some() && !lasts {
-            return self.cut_short(&CutoffReason::DdlRace, cx);
+        if self.enforcer.usage.meter.is_some()
+            && !lasts
+            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::run)
+        {
+            let error = ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
+            return self.cut_short(&CutoffReason::Engine(Box::new(error)), cx);
         }
         let begins =
             |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
@@ -428,7 +433,7 @@ impl<G: Gate> Session<G> {
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
     pub(crate) fn note_redefinition(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         ends: bool,
         cx: &mut StepContext<'_>,
     ) {
@@ -480,8 +485,8 @@ impl<G: Gate> Session<G> {
 /// Returns the prepared statements that an EXECUTE runs, or else the statement itself.
 pub(in crate::session) fn statements_run_by<G: Gate>(
     session: &Session<G>,
-    decision: &Arc<StatementDecision>,
-) -> Vec<Arc<StatementDecision>> {
+    decision: &Arc<PostgresDecision>,
+) -> Vec<Arc<PostgresDecision>> {
     let mut all = Vec::new();
     for name in decision.facts.executes.iter().map(String::as_bytes) {
         all.extend(session.prepared.by_sql.get(name).into_iter().flatten().cloned());
@@ -491,16 +496,16 @@ pub(in crate::session) fn statements_run_by<G: Gate>(
 }
 
 /// Returns true if these statements change something that the edge cannot roll back, and return no rows.
-fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementDecision>]) -> bool {
-    let ends = |it: &Arc<StatementDecision>| {
+fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<PostgresDecision>]) -> bool {
+    let ends = |it: &Arc<PostgresDecision>| {
         it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
     };
-    let is_limited = |it: &Arc<StatementDecision>| {
-        it.policy.limits.rows_affected_max.is_some() || session.apart.approved.of(it).is_some()
+    let is_limited = |it: &Arc<PostgresDecision>| {
+        it.policy.limits.rows_affected_max.is_some() || session.enforcer.has_approved_limit(it)
     };
     let can_undo = session.replies.transaction == TransactionStatus::Open
-        || (session.usage.meter.is_some() && running.iter().any(is_limited));
-    let is_silent = |it: &Arc<StatementDecision>| {
+        || (session.enforcer.usage.meter.is_some() && running.iter().any(is_limited));
+    let is_silent = |it: &Arc<PostgresDecision>| {
         !outlives_undo(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
@@ -508,12 +513,12 @@ fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementD
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.
-pub(in crate::session) fn is_approved_ddl_under_locks(decision: &StatementDecision) -> bool {
+pub(in crate::session) fn is_approved_ddl_under_locks(decision: &PostgresDecision) -> bool {
     let unlocks = |it: &writ_sql::NormalizedStatement| {
         let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
         matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")
     };
-    let StatementDecision { facts, policy, text, .. } = decision;
+    let StatementDecision { facts, policy, text, .. } = &decision.common;
     facts.has_permanent_ddl()
         && matches!(policy.verdict, Verdict::Hold(_))
         && facts.executes.is_empty()
@@ -544,7 +549,7 @@ fn is_done(mut input: &[u8]) -> bool {
 
 /// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
 /// value: an advisory lock, a sequence value or a random seed.
-fn outlives_undo(decision: &StatementDecision) -> bool {
+fn outlives_undo(decision: &PostgresDecision) -> bool {
     let lasts = |name: &String| {
         name.strip_prefix("pg_catalog.").is_some_and(|name| {
             matches!(name, "nextval" | "set_config" | "setseed" | "setval")
@@ -579,7 +584,7 @@ fn place(hash: u64) -> usize {
 /// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
 /// back.
 pub(in crate::session) fn ddl_race_error(
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     undone: bool,
 ) -> DiagnosticMessage {
     let facts = &decision.facts;
@@ -590,6 +595,6 @@ pub(in crate::session) fn ddl_race_error(
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
     let mut message =
         DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
-    message.detail = detail(decision, None);
+    message.detail = decision.detail(None);
     message
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::protocol::bound_settings;
 use crate::session::protocol::prepared_names::Portal;
@@ -37,7 +37,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         portal: &Portal,
         cx: &mut StepContext<'_>,
-    ) -> Option<Option<Arc<StatementDecision>>> {
+    ) -> Option<Option<Arc<PostgresDecision>>> {
         let before = &portal.decision;
         let same_names = portal.names == *self.gate.names();
         if same_names || !before.facts.executes.is_empty() {
@@ -69,7 +69,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn runs_past_changes(
         &mut self,
         facts: &StatementFacts,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let changes = facts.session.contains(&SessionEffect::Names)
             || facts.session.contains(&SessionEffect::Definitions);
         if !changes {

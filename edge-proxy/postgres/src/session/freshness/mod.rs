@@ -6,13 +6,12 @@ pub(super) mod deferred_execution;
 pub(super) mod probe;
 
 use probe::Probe;
+use writ_enforcement::{DecisionVersion, RecheckState};
 use writ_model::{DurationMs, Timestamp};
 use writ_sql::Charset;
 
-use super::approval::approval_recheck::RecheckState;
 use super::compact_timestamp::CompactTimestamp;
 use super::limits::row_estimate::PlannerEstimate;
-use crate::gate::DecisionVersion;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const ASKED_AGAIN_MAX: u8 = 3;

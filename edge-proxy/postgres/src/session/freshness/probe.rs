@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use writ_enforcement::EndReason;
 use writ_model::{StatementFacts, StatementKind, Verdict, sqlstate};
 
 use super::{CatalogReloadState, FreshnessTracker};
@@ -11,7 +12,7 @@ use crate::catalog::{
     PRINT_PLAINLY, SET_MARK, parse_names,
 };
 use crate::gate::{Gate, LocalCatalogResult};
-use crate::outbox::{Effect, EndReason};
+use crate::outbox::Effect;
 use crate::session::limits::approved_rows;
 use crate::session::login_change::transfer;
 use crate::session::protocol::pending::PendingReply;

@@ -3,9 +3,10 @@
 //! fails.
 
 use bytes::BytesMut;
+use writ_enforcement::Permit;
 
 use super::metering::FrameAction;
-use crate::gate::{Gate, Permit};
+use crate::gate::Gate;
 use crate::session::limits::approved_rows;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::running::RunningStatement;
@@ -16,9 +17,10 @@ use crate::wire::{frame, write};
 const ROLLBACKS_MAX: u32 = 3;
 
 /// The state of the edge's own transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) enum ImplicitTransaction {
     /// The statement is not wrapped.
+    #[default]
     No,
     /// BEGIN is in flight, and the statement follows it.
     Begin(Permit),
@@ -59,14 +61,14 @@ impl<G: Gate> Session<G> {
     }
 
     fn set_wrap(&mut self, wrap: ImplicitTransaction) {
-        if let Some(meter) = &mut self.usage.meter {
-            meter.wrap = wrap;
+        if let Some(meter) = &mut self.enforcer.usage.meter {
+            meter.engine.wrap = wrap;
         }
     }
 
     fn take_wrap(&mut self) -> ImplicitTransaction {
-        self.usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
-            std::mem::replace(&mut meter.wrap, ImplicitTransaction::No)
+        self.enforcer.usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
+            std::mem::replace(&mut meter.engine.wrap, ImplicitTransaction::No)
         })
     }
 
@@ -112,8 +114,8 @@ impl<G: Gate> Session<G> {
     }
 
     fn wrap_error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        if let Some(meter) = &mut self.usage.meter
-            && matches!(meter.wrap, ImplicitTransaction::Rollback(_))
+        if let Some(meter) = &mut self.enforcer.usage.meter
+            && matches!(meter.engine.wrap, ImplicitTransaction::Rollback(_))
         {
             // The ROLLBACK is retried. The client already has the statement's own error.
             return;

@@ -1,9 +1,11 @@
 //! Applies limits to the data that is in neither a statement's SQL nor its rows: the text of errors,
 //! and the input of COPY.
 
-use super::metering::StatementMeter;
+use writ_enforcement::StatementMeter;
+
 use crate::gate::Gate;
 use crate::session::StepContext;
+use crate::session::limits::metering::MeteredReply;
 use crate::wire::{frame, write};
 
 /// The maximum length of a field in the error of a statement whose output is limited, in bytes.
@@ -14,7 +16,10 @@ const READ_DURING_COPY: &[u8] =
 
 /// Returns the shortened fields of an error, or `None` if it needs no shortening. An error can
 /// quote any value, such as a whole table in one string.
-pub(crate) fn shortened_error(meter: Option<&StatementMeter>, body: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn shortened_error(
+    meter: Option<&StatementMeter<MeteredReply>>,
+    body: &[u8],
+) -> Option<Vec<u8>> {
     meter.filter(|it| it.limits.counts_rows() && body.len() > FIELD_BYTES_MAX)?;
     let (mut rest, mut out) = (body, Vec::new());
     while let Some([code]) = frame::take_array(&mut rest) {

@@ -1,10 +1,8 @@
 //! Enforces limits on rows, bytes and statement rates.
 
 pub(super) mod approved_rows;
-pub(super) mod cutoff;
 pub(super) mod implicit_transaction;
 pub(super) mod indirect_data;
 pub(super) mod metering;
 pub(super) mod row_estimate;
 pub(super) mod throttle;
-pub(super) mod usage;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use writ_model::{DurationMs, Timestamp, sqlstate};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::is_nameless;
@@ -48,7 +48,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         if self
             .freshness
             .estimate

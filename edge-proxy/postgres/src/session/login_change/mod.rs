@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use transaction_log::{TransactionLog, changes_settings};
 pub use transfer::{on_connected, on_returned};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::SqlState;
 
@@ -20,9 +21,9 @@ use super::approval::change_statements::is_within_change;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
-use crate::gate::{Gate, SessionNames, StatementDecision};
+use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::wire::frame;
-use crate::wire::write::DiagnosticMessage;
+use crate::wire::write::DiagnosticFrame;
 
 /// The most settings that a session can carry to another connection.
 const SETTINGS_MAX: usize = 256;
@@ -122,7 +123,7 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
 /// Tracks a statement that is being forwarded.
 pub(super) fn note_forwarded<G: Gate>(
     session: &mut Session<G>,
-    decision: &Arc<StatementDecision>,
+    decision: &Arc<PostgresDecision>,
     cx: &mut StepContext<'_>,
 ) {
     let Some(login) = session.apart.login.as_deref_mut() else { return };
@@ -168,7 +169,7 @@ pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut Step
     if has_run
         && session.is_idle()
         && session.ended.is_none()
-        && !session.usage.runs_alone()
+        && !session.enforcer.usage.runs_alone()
         && !is_within_change(session)
     {
         transfer::start(session, cx);

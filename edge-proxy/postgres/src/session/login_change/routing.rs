@@ -7,17 +7,16 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_decision::hardening::{is_maintenance, needs_main_login, stops_sessions};
+use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
 
 use super::transaction_log::{is_control, leaves_no_work};
 use super::{LimitedSession, transfer};
-use crate::gate::{Gate, StatementDecision};
-use crate::session::approval::approval_recheck::RecheckState;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::change_statements::{
     belongs_to_change, digests, has_place, is_within_change,
 };
-use crate::session::approval::hold::{HeldStatement, HoldKind};
 use crate::session::approval::settings::{SettingChange, is_public};
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::replies::TransactionStatus;
@@ -55,12 +54,12 @@ fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
 }
 
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
-fn is_lone_maintenance<G>(session: &Session<G>, decision: &StatementDecision) -> bool {
+fn is_lone_maintenance<G>(session: &Session<G>, decision: &PostgresDecision) -> bool {
     is_maintenance(&decision.facts) && session.replies.transaction == TransactionStatus::Idle
 }
 
 /// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
-fn shows_setting(decision: &StatementDecision) -> bool {
+fn shows_setting(decision: &PostgresDecision) -> bool {
     let shows = |words: String| {
         words.strip_prefix("show\0").is_some_and(|name| !is_public(name.trim_end_matches('\0')))
     };
@@ -68,7 +67,7 @@ fn shows_setting(decision: &StatementDecision) -> bool {
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }
 
-fn uses_temporary(decision: &StatementDecision) -> bool {
+fn uses_temporary(decision: &PostgresDecision) -> bool {
     // The edge has qualified every name.
     let sent = String::from_utf8_lossy(decision.sent());
     sent.contains("pg_temp.") || sent.contains("pg_temp\".")
@@ -76,7 +75,7 @@ fn uses_temporary(decision: &StatementDecision) -> bool {
 
 /// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
 /// that name would mean a permanent relation or none.
-fn may_name_temporary<G: Gate>(session: &Session<G>, decision: &StatementDecision) -> bool {
+fn may_name_temporary<G: Gate>(session: &Session<G>, decision: &PostgresDecision) -> bool {
     let temporary = &session.gate.names().temp_relations;
     if temporary.is_empty() {
         return false;
@@ -99,7 +98,7 @@ fn may_name_temporary<G: Gate>(session: &Session<G>, decision: &StatementDecisio
 }
 
 /// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.
-fn needs_more_rights(decision: &StatementDecision) -> bool {
+fn needs_more_rights(decision: &PostgresDecision) -> bool {
     needs_main_login(&decision.facts)
         && (decision.facts.has_permanent_ddl() || !uses_temporary(decision))
 }
@@ -108,13 +107,13 @@ fn needs_more_rights(decision: &StatementDecision) -> bool {
 #[inline]
 pub(crate) fn route<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
     let is_on_main = writer(session)?.visit.is_some();
     // A held statement moves when its grant is used.
-    let outcome = match (session.admission.is_some(), is_on_main) {
+    let outcome = match (session.enforcer.admission.is_pending(), is_on_main) {
         (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
         (_, true) => from_main_login(session, decision, stage, cx),
         (false, false) if stage == RouteStage::Start => from_writer(session, decision, cx),
@@ -134,7 +133,7 @@ type Routed = Result<bool, (String, &'static str)>;
 
 fn from_writer<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
 ) -> Routed {
     let facts = &decision.facts;
@@ -148,7 +147,7 @@ fn from_writer<G: Gate>(
                 let is_open = session.replies.transaction == TransactionStatus::Open
                     || session.replies.series_open;
                 (has_place(facts) || (is_open && !leaves_no_work(facts)))
-                    && session.follows_changes()
+                    && !session.gate.approved_ahead().is_empty()
             };
             let stops = stops_sessions(facts) && decision.stops.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
@@ -178,7 +177,7 @@ fn from_writer<G: Gate>(
 /// Refuses a held statement now if no approval could make it run.
 fn check_request<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
 ) -> Routed {
     if !session.replies.drained(cx) {
@@ -200,7 +199,7 @@ fn check_request<G: Gate>(
         ));
     }
     let is_listable =
-        |work: Vec<Arc<StatementDecision>>| work.iter().all(|it| digests(it, None).is_some());
+        |work: Vec<Arc<PostgresDecision>>| work.iter().all(|it| digests(it, None).is_some());
     let can_repeat = || login.log.replay().is_some() && login.log.work().is_some_and(is_listable);
     match login.log.can_move() || can_repeat() {
         true => Ok(false),
@@ -210,7 +209,7 @@ fn check_request<G: Gate>(
 
 fn from_main_login<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Routed {
@@ -275,11 +274,13 @@ fn change_login<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> 
 #[inline]
 pub(crate) fn is_admitted_at_bind<G: Gate>(
     session: &Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
 ) -> bool {
     matches!(decision.policy.verdict, Verdict::Hold(_))
         && writer(session).is_some_and(|login| {
-            login.visit.is_some() || needs_more_rights(decision) || session.follows_changes()
+            login.visit.is_some()
+                || needs_more_rights(decision)
+                || !session.gate.approved_ahead().is_empty()
         })
 }
 
@@ -287,8 +288,8 @@ pub(crate) fn is_admitted_at_bind<G: Gate>(
 /// the statement cannot run in this transaction even with an approval.
 pub(crate) fn transaction_to_approve<G: Gate>(
     session: &Session<G>,
-    decision: &StatementDecision,
-) -> (Option<Vec<Arc<StatementDecision>>>, bool) {
+    decision: &PostgresDecision,
+) -> (Option<Vec<Arc<PostgresDecision>>>, bool) {
     match writer(session) {
         Some(login) if login.visit.is_some() => (login.log.work(), false),
         Some(login) if needs_more_rights(decision) => (login.log.work(), !login.log.can_move()),
@@ -300,12 +301,12 @@ pub(crate) fn transaction_to_approve<G: Gate>(
 /// Returns `None` while either is pending.
 pub(crate) fn sealed_on_its_login<G: Gate>(
     session: &mut Session<G>,
-    held: &mut HeldStatement,
-    decision: &StatementDecision,
+    held: &mut HeldStatement<PostgresDecision>,
+    decision: &PostgresDecision,
     protocol: ProtocolKind,
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
-    let has_begun = held.seal != RecheckState::Open;
+    let has_begun = held.recheck != RecheckState::Open;
     if !has_begun && writer(session).is_some_and(|login| login.visit.is_none()) {
         if !session.replies.drained(cx) {
             return None;
@@ -314,7 +315,7 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
         let is_free = protocol != ProtocolKind::Execute
             && !may_name_temporary(session, decision)
             && writer(session).is_some_and(|login| can_move(session, login));
-        let is_of_change = held.asked == HoldKind::Approved && held.template().is_none();
+        let is_of_change = held.is_part_of_change();
         let is_needed = needs_more_rights(decision);
         if is_free
             && (is_needed || (is_of_change && session.apart.changes.is_granted_on_main_login()))
@@ -327,10 +328,10 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
         }
     }
     // C4: the names were resolved on another connection when the statement was approved.
-    let is_same = held.decision.sent() == decision.sent()
-        && held.decision.policy.rules == decision.policy.rules;
+    let is_same = held.decision().sent() == decision.sent()
+        && held.decision().policy.rules == decision.policy.rules;
     if !is_same && writer(session).is_some_and(|login| login.visit.is_some()) {
         return Some(Err(DIFFERS.to_owned()));
     }
-    session.sealed(&mut held.seal, decision, protocol, cx)
+    session.sealed(&mut held.recheck, decision, protocol, cx)
 }

@@ -6,7 +6,7 @@ use writ_decision::hardening::stops_sessions;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
-use crate::gate::StatementDecision;
+use crate::gate::PostgresDecision;
 
 /// The most statements to remember. A longer transaction can neither move nor be approved as a whole.
 const STATEMENTS_MAX: usize = 64;
@@ -14,7 +14,7 @@ const SET_CONFIG: &str = "pg_catalog.set_config";
 
 #[derive(Debug, Default)]
 pub(super) struct TransactionLog {
-    statements: Vec<Arc<StatementDecision>>,
+    statements: Vec<Arc<PostgresDecision>>,
     is_incomplete: bool,
 }
 
@@ -54,7 +54,7 @@ fn only_sets_literals(words: &str) -> bool {
 }
 
 impl TransactionLog {
-    pub(super) fn push(&mut self, decision: &Arc<StatementDecision>) {
+    pub(super) fn push(&mut self, decision: &Arc<PostgresDecision>) {
         match self.statements.len() < STATEMENTS_MAX {
             true => self.statements.push(Arc::clone(decision)),
             false => self.is_incomplete = true,
@@ -87,7 +87,7 @@ impl TransactionLog {
     }
 
     /// Returns the statements that do more than control the transaction, or `None` if some are not known.
-    pub(super) fn work(&self) -> Option<Vec<Arc<StatementDecision>>> {
+    pub(super) fn work(&self) -> Option<Vec<Arc<PostgresDecision>>> {
         let work = self.statements.iter().filter(|it| !is_control(&it.facts));
         (!self.is_incomplete).then(|| work.cloned().collect())
     }

@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use writ_decision::hardening::text_expression;
+use writ_enforcement::EndReason;
 use writ_model::sqlstate;
 
 use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
 use crate::gate::{Gate, SessionNames};
-use crate::outbox::{Effect, EndReason};
+use crate::outbox::Effect;
 use crate::session::freshness::probe::{PROBE, Probe, REPLIES, write_probe};
 use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
 use crate::session::protocol::pending::PendingReply;
@@ -218,7 +219,7 @@ pub fn on_connected<G: Gate>(
                 has_changed_settings: login.log.changes_settings(),
                 has_deallocated: false,
             });
-            session.recorder.set_role(Some(&names.role));
+            session.enforcer.recorder.set_role(Some(&names.role));
             session.gate.set_names(names.clone());
         }
         Err(reason) => login.failure = Some(reason),
@@ -241,7 +242,7 @@ pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
             backend.doubt();
         }
     }
-    session.recorder.set_role(None);
+    session.enforcer.recorder.set_role(None);
     session.gate.set_names(SessionNames::clone(&visit.names));
     restore(session, cx);
 }

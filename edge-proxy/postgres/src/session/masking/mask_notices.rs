@@ -1,15 +1,16 @@
 //! Notices that tell the client when a statement writes back, stores or computes on masked values
 //! (docs/concepts/masking.md).
 
+use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::pre_approval::works_on_masks;
 use crate::session::{Session, StepContext};
 use crate::wire::frame;
-use crate::wire::write::DiagnosticMessage;
+use crate::wire::write::DiagnosticFrame;
 
 /// The substring that identifies a mask whose text differs from row to row.
 const STARS: &str = "****";
@@ -39,7 +40,7 @@ impl<G: Gate> Session<G> {
     /// mask. `bind` has the statement's formats and values.
     pub(crate) fn tell_written_back(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         bind: &[u8],
         cx: &mut StepContext<'_>,
     ) {
@@ -69,16 +70,15 @@ impl<G: Gate> Session<G> {
             message: format!("left unchanged: {}", left.join(", ")),
             detail: "the new value is the mask that you are shown in place of the real one".into(),
             hint: "omit masked columns, or write a different value to change them".into(),
-            routine: "",
         };
         self.tell(&notice, cx);
     }
 
     /// Warns the client if masked values are written to a table or a dump.
-    fn tell_masks_stored(&mut self, decision: &StatementDecision, cx: &mut StepContext<'_>) {
+    fn tell_masks_stored(&mut self, decision: &PostgresDecision, cx: &mut StepContext<'_>) {
         let dumps = || {
             let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
-            copies && self.recorder.profile.application_name == DUMP
+            copies && self.enforcer.recorder.profile().application_name == DUMP
         };
         let (what, hint) = if works_on_masks(decision) {
             (
@@ -106,13 +106,12 @@ impl<G: Gate> Session<G> {
             message: what.into(),
             detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
             hint: hint.into(),
-            routine: "",
         };
         self.tell(&notice, cx);
     }
 
     /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
-    fn tell_computed_on_masks(&mut self, decision: &StatementDecision, cx: &mut StepContext<'_>) {
+    fn tell_computed_on_masks(&mut self, decision: &PostgresDecision, cx: &mut StepContext<'_>) {
         // Writes already get a notice every time.
         let Some(columns) =
             decision.masking.computed_on.as_deref().filter(|_| !works_on_masks(decision))
@@ -132,7 +131,6 @@ impl<G: Gate> Session<G> {
                 ),
                 detail: String::new(),
                 hint: "ask an administrator for unmasked access if you need the true result".into(),
-                routine: "",
             };
             self.tell(&notice, cx);
         }
@@ -146,7 +144,6 @@ impl<G: Gate> Session<G> {
             message: format!("nothing was stopped: you have no session {process_id} at this edge"),
             detail: String::new(),
             hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
-            routine: "",
         };
         self.tell(&notice, cx);
     }
@@ -154,7 +151,7 @@ impl<G: Gate> Session<G> {
     fn tell(&mut self, notice: &DiagnosticMessage, cx: &mut StepContext<'_>) {
         let start = cx.out.to_client.len();
         notice.put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
-        self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
     }
 }
 

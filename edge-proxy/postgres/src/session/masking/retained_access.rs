@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use writ_enforcement::{DecisionVersion, EndReason};
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
-use crate::gate::{DecisionVersion, Gate, RetainedColumn, StatementDecision};
-use crate::outbox::EndReason;
+use crate::gate::{Gate, PostgresDecision, RetainedColumn};
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{SQL_PREPARED_MAX, Session, StepContext};
 
@@ -28,7 +28,7 @@ pub(crate) struct RetainedData {
 
 #[derive(Debug)]
 struct OpenCursor {
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     columns: Vec<RetainedColumn>,
     stamp: DecisionVersion,
     hold: bool,
@@ -103,19 +103,19 @@ impl RetainedData {
 impl<G: Gate> Session<G> {
     /// Removes the cursors that a completed statement closed.
     pub(crate) fn note_cursors(&mut self, facts: &StatementFacts) {
-        self.usage.note_cursors(facts);
+        self.enforcer.usage.note_cursors(facts);
         self.screening.taken().into_iter().for_each(|taken| taken.note(facts));
     }
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn drop_cursors(&mut self) {
-        self.usage.drop_cursors();
+        self.enforcer.usage.drop_cursors();
         self.screening.taken().into_iter().for_each(RetainedData::end_transaction);
     }
 
     /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
     /// relation.
-    pub(crate) fn note_taken(&mut self, decision: &Arc<StatementDecision>) {
+    pub(crate) fn note_taken(&mut self, decision: &Arc<PostgresDecision>) {
         let facts = &decision.facts;
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
@@ -148,9 +148,9 @@ impl<G: Gate> Session<G> {
     /// functions may no longer run.
     pub(crate) fn fetches_outdated(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         cx: &StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let stamp = self.gate.stamp();
         let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
             && !(decision.facts.statements == 1

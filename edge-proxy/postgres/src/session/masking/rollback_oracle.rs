@@ -8,15 +8,14 @@
 //! Removing a value from a UNIQUE column is charged too. Inserting a value and deleting it after
 //! the commit leaks as much as a rollback does.
 
+use writ_enforcement::{Budgets, DiagnosticMessage};
 use writ_model::facts::{SessionEffect, StatementKind};
 use writ_model::sqlstate;
 
-use crate::gate::{Gate, StatementDecision};
-use crate::session::admission::detail;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::limits::metering::rows_affected;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
-use crate::wire::write::DiagnosticMessage;
 
 /// The number of rows assumed for a change that reports no row count, as in WITH or EXPLAIN
 /// ANALYZE.
@@ -63,7 +62,7 @@ fn says_changes(tag: &[u8]) -> bool {
 /// Returns the number of values that a statement tests with ON CONFLICT on a masked key. The result
 /// reveals whether each one exists.
 #[inline]
-fn offered(decision: &StatementDecision) -> u64 {
+fn offered(decision: &PostgresDecision) -> u64 {
     if decision.frees_keys && decision.facts.rows.upserts { decision.tries.into() } else { 0 }
 }
 
@@ -71,14 +70,14 @@ impl<G: Gate> Session<G> {
     /// Charges the guesses that a statement makes whether or not it commits. They are charged before it is forwarded, so the
     /// principal's other sessions see them while its transaction is open.
     #[inline]
-    pub(crate) fn charge_offered(&self, decision: &StatementDecision, cx: &StepContext<'_>) {
+    pub(crate) fn charge_offered(&self, decision: &PostgresDecision, cx: &StepContext<'_>) {
         self.charge_bits(offered(decision), cx);
     }
 
     #[inline]
     fn charge_bits(&self, bits: u64, cx: &StepContext<'_>) {
         if bits > 0 {
-            self.gate.charge_bits(cx.now, bits);
+            self.gate.budgets().charge_bits(cx.now, bits);
         }
     }
 
@@ -86,7 +85,7 @@ impl<G: Gate> Session<G> {
     /// that could reveal the results of guesses.
     pub(crate) fn guessed_enough(
         &self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
@@ -96,7 +95,7 @@ impl<G: Gate> Session<G> {
         if decision.guesses == 0 && !looks {
             return None;
         }
-        let bits = self.gate.bits_left(&decision.policy.limits, cx.now)?;
+        let bits = self.gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let enough = if looks {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
             bits.left > self.guesses.open.into()
@@ -117,19 +116,23 @@ impl<G: Gate> Session<G> {
             ),
             "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
-        message.detail = detail(decision, None);
+        message.detail = decision.detail(None);
         Some(message)
     }
 
     /// Returns true if a change must wait for those in flight, because rolling them back could
     /// exhaust the budget.
-    pub(crate) fn guesses_ahead(&self, decision: &StatementDecision, cx: &StepContext<'_>) -> bool {
+    pub(crate) fn guesses_ahead(&self, decision: &PostgresDecision, cx: &StepContext<'_>) -> bool {
         if decision.guesses == 0 {
             return false;
         }
         let ahead = self.guesses_running();
         ahead > 0
-            && self.gate.bits_left(&decision.policy.limits, cx.now).is_some_and(|b| ahead >= b.left)
+            && self
+                .gate
+                .budgets()
+                .bits_left(&decision.policy.limits, cx.now)
+                .is_some_and(|b| ahead >= b.left)
     }
 
     fn guesses_running(&self) -> u64 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_model::{DurationMs, OpaqueReason, Timestamp, Verdict, sqlstate};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::ddl_race::statements_run_by;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
@@ -33,7 +33,7 @@ pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<Dura
 pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Option<String> {
     let running = session.replies.pending.iter().filter_map(PendingReply::run);
     let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
-    let running: Vec<Arc<StatementDecision>> = running.collect();
+    let running: Vec<Arc<PostgresDecision>> = running.collect();
     if running.is_empty() {
         return None;
     }
@@ -49,7 +49,7 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
         return None;
     }
     let names = Arc::clone(session.gate.names());
-    let is_lost = |before: &Arc<StatementDecision>| {
+    let is_lost = |before: &Arc<PostgresDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.
         let now = session.gate.rule_execute(before, &[], cx.now);
         let is_denied = matches!(now.policy.verdict, Verdict::Deny(_));
@@ -63,7 +63,7 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
 }
 
 /// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.
-fn masks_more(before: &StatementDecision, now: &StatementDecision) -> bool {
+fn masks_more(before: &PostgresDecision, now: &PostgresDecision) -> bool {
     if now.facts.reads != before.facts.reads {
         // Other definitions are a matter for `ddl_race`.
         return false;
@@ -71,7 +71,7 @@ fn masks_more(before: &StatementDecision, now: &StatementDecision) -> bool {
     if now.facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Rewrite(_))) {
         return true;
     }
-    let masked = |it: &StatementDecision| {
+    let masked = |it: &PostgresDecision| {
         it.profile.profile().map(|it| it.masked_columns).unwrap_or_default()
     };
     let (masked_before, masked_now) = (masked(before), masked(now));

@@ -6,7 +6,7 @@
 use writ_model::{ColumnRef, sqlstate};
 use writ_sql::GivenValue;
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::Session;
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
@@ -37,7 +37,7 @@ fn looks_screened(value: &[u8]) -> bool {
 
 /// Returns true if a value that can reach one of the screened `columns` looks screened.
 #[cold]
-fn writes_screened_text(decision: &StatementDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
+fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
     // Most updates end here, before their SQL is scanned.
     let may_have = |bytes: &[u8]| {
         bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
@@ -71,7 +71,7 @@ fn writes_screened_text(decision: &StatementDecision, columns: &[ColumnRef], bin
 #[inline]
 pub(in crate::session) fn refusal<G: Gate>(
     session: &mut Session<G>,
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
     bind: &[u8],
 ) -> Option<LimitCheck> {
     let columns = decision.masking.replaces_screened.as_deref()?;

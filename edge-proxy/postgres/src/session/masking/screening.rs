@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::EndReason;
 use writ_model::facts::CursorUse;
 use writ_model::sqlstate;
 
 use super::plan_costs;
 use super::retained_access::RetainedData;
-use crate::gate::{Gate, StatementDecision};
-use crate::outbox::EndReason;
+use crate::gate::{Gate, PostgresDecision};
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
-use crate::wire::frame::FrameHeader;
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, FrameHeader};
+use crate::wire::write;
 
 /// A session's screening state.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl ScreeningState {
 
 impl<G: Gate> Session<G> {
     /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
-    pub(crate) fn screen_of(&self, decision: &StatementDecision) -> Option<Arc<ScreeningRules>> {
+    pub(crate) fn screen_of(&self, decision: &PostgresDecision) -> Option<Arc<ScreeningRules>> {
         if decision.screen.is_some() {
             return decision.screen.clone();
         }
@@ -99,7 +99,7 @@ impl<G: Gate> Session<G> {
 
     /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
     /// are screened when they are read later.
-    pub(crate) fn note_screened(&mut self, decision: &StatementDecision) {
+    pub(crate) fn note_screened(&mut self, decision: &PostgresDecision) {
         let Some(screen) = decision.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
             return;
         };
@@ -117,7 +117,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn describe_screened(
         &mut self,
         portal: &[u8],
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) {
         if self.screen_of(decision).is_some() {
@@ -166,7 +166,7 @@ impl<G: Gate> Session<G> {
             }
             _ => {}
         }
-        self.usage.rows_seen += u64::from(self.usage.counting);
+        self.enforcer.usage.rows_seen += u64::from(self.enforcer.usage.counting);
         let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
         let Some(detect) = self.gate.detect() else { return };
         let hidden = match tag {

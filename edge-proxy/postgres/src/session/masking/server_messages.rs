@@ -2,6 +2,7 @@
 //! come from code in the database. See [`crate::message_redaction`].
 
 use bytes::BytesMut;
+use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::SqlState;
 
 use crate::gate::Gate;
@@ -9,8 +10,8 @@ use crate::message_redaction::{MARKER, RedactionRules, cleared, without_quoted};
 use crate::screen::ValueDetector;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
-use crate::wire::write::DiagnosticMessage;
-use crate::wire::{frame, write};
+use crate::wire::frame;
+use crate::wire::write::{self, DiagnosticFrame};
 
 /// The reported settings that can hold arbitrary text.
 const FREE_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
@@ -72,7 +73,7 @@ impl<G: Gate> Session<G> {
         if !std::mem::replace(&mut self.screening.told, true) {
             let start = cx.out.to_client.len();
             masked_notice().put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
-            self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+            self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
         self.put_parts(b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
     }
@@ -169,7 +170,7 @@ impl<G: Gate> Session<G> {
         let start = cx.out.to_client.len();
         let all = |out: &mut BytesMut| parts.iter().for_each(|part| out.extend_from_slice(part));
         write::framed(tag, &mut cx.out.to_client, all);
-        self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
     }
 
     fn cleared_bytes(&self, text: &[u8], hidden: &RedactionRules) -> Option<Vec<u8>> {
@@ -200,6 +201,5 @@ fn masked_notice() -> DiagnosticMessage {
         message: "notifications contain values that are masked for you; they are replaced by ***".into(),
         detail: String::new(),
         hint: "send ids in notifications and read the rows by them, or ask an administrator for unmasked access".into(),
-        routine: "",
     }
 }

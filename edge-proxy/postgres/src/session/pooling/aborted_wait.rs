@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use writ_audit::ProtocolKind;
+use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::SqlState;
 
 use super::lease::ConnectionLease;
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::admission::{AdmissionOutcome, PendingAdmission};
 use crate::session::{Session, StepContext};
-use crate::wire::frame::{BindParameters, FrameScan};
-use crate::wire::write::DiagnosticMessage;
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, BindParameters, FrameScan};
+use crate::wire::write::{self, DiagnosticFrame};
 
 /// query_canceled.
 const CANCELLED: SqlState = SqlState("57014");
@@ -41,7 +40,7 @@ impl ConnectionLease {
 impl<G: Gate> Session<G> {
     /// Cancels the message that is waiting for a connection. Returns true if there was one.
     pub(crate) fn cancel_waiting(&mut self) -> bool {
-        let held = matches!(self.admission, Some(PendingAdmission::Held(_)));
+        let held = self.enforcer.admission.held().is_some();
         match &mut self.lease {
             ConnectionLease::None { asked, instead } if *asked || held => {
                 *instead = Some(CANCELLED);
@@ -54,7 +53,7 @@ impl<G: Gate> Session<G> {
     /// Clears the request for a connection if the session ends during an admission, which records
     /// the waiting statement itself.
     pub(crate) fn end_waiting_with_admission(&mut self) {
-        if self.admission.is_some() {
+        if self.enforcer.admission.is_pending() {
             let _ = self.lease.stop_asking();
         }
     }
@@ -83,7 +82,7 @@ impl<G: Gate> Session<G> {
         if let Some(message) = told {
             let before = cx.out.to_client.len();
             message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
-            self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+            self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
             self.replies.skipping = !matches!(tag, b'Q' | b'F');
         }
         match tag {
@@ -95,7 +94,7 @@ impl<G: Gate> Session<G> {
             self.say_ready(cx);
         }
         self.freshness.end_message();
-        self.throttle.next();
+        self.enforcer.throttle.end_request();
         true
     }
 
@@ -109,7 +108,7 @@ impl<G: Gate> Session<G> {
     fn say_ready(&mut self, cx: &mut StepContext<'_>) {
         let before = cx.out.to_client.len();
         write::framed(b'Z', &mut cx.out.to_client, |out| out.put_u8(b'I'));
-        self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
     /// Records the statement that was waiting for a connection when the session ended. `input` is
@@ -158,16 +157,16 @@ impl<G: Gate> Session<G> {
             _ => return None,
         };
         let message = not_run(code);
-        let decision: Arc<StatementDecision> =
+        let decision: Arc<PostgresDecision> =
             decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
-        let number = self.recorder.next_number();
-        let told = message.clone();
         let types = types.as_deref().unwrap_or_default();
         let bind = bind.map(|tail| BindParameters { tail, types });
-        let admit = self.withhold(number, &decision, protocol, bind, None, told, cx);
-        if let AdmissionOutcome::Refuse(run) = admit {
-            self.finish(&run, true, cx);
-        }
+        let run = writ_enforcement::withhold(
+            &mut self.engine(protocol, bind, cx),
+            &decision,
+            message.clone(),
+        );
+        self.finish(&run, true, cx);
         Some(message)
     }
 }

@@ -11,13 +11,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use writ_audit::SessionProfile;
+use writ_enforcement::{EndReason, PreparePermit};
 use writ_model::sqlstate::SqlState;
 use writ_model::{StatementFacts, StatementKind};
 
 use super::pinning::pin_of;
-use crate::gate::{Gate, Permit, SessionNames, StatementDecision};
-use crate::outbox::{Effect, EndReason};
-use crate::session::admission::PendingAdmission;
+use crate::gate::{Gate, PostgresDecision, SessionNames};
+use crate::outbox::Effect;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::prepared_names::{PreparedNames, PreparedStatement};
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
@@ -34,7 +34,7 @@ const NOTHING_NAME: &[u8] = b"writ_nothing";
 /// A prepared statement as it exists on a connection.
 #[derive(Debug, Clone)]
 struct BackendStatement {
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     types: Arc<[u8]>,
 }
 
@@ -55,7 +55,7 @@ impl BackendStatements {
         self.statements.len() > BACKEND_STATEMENTS_MAX
     }
 
-    fn has(&self, name: &[u8], decision: &Arc<StatementDecision>, types: &[u8]) -> bool {
+    fn has(&self, name: &[u8], decision: &Arc<PostgresDecision>, types: &[u8]) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
         let same =
             Arc::ptr_eq(&known.decision, decision) || known.decision.sent() == decision.sent();
@@ -197,18 +197,15 @@ impl<G: Gate> Session<G> {
     /// Returns true if the session has a pooled connection that can be released.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        let waits_on_it = match &self.admission {
-            None => false,
-            Some(PendingAdmission::Held(held)) => !held.waits_for_votes(),
-            Some(PendingAdmission::Recorded { .. }) => true,
-        };
+        let waits_on_it =
+            self.enforcer.admission.is_pending() && !self.enforcer.admission.waits_for_votes();
         // After an abrupt end, the next session would receive the replies still in flight.
         matches!(self.ended, None | Some(EndReason::Terminated))
             && matches!(self.lease, ConnectionLease::Shared { pin: None, .. })
             && self.replies.is_quiet()
             && !self.replies.skipping
             && self.replies.copy_in == CopyInState::No
-            && !self.usage.runs_alone()
+            && !self.enforcer.usage.runs_alone()
             && self.freshness.probe.is_none()
             && !self.freshness.stale.names
             && self.frames.are_whole()
@@ -220,8 +217,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn lacks_connection(&mut self, cx: &mut StepContext<'_>) -> bool {
         // A statement waiting for votes needs no connection. Otherwise held statements could
         // exhaust the pool.
-        let votes =
-            matches!(&self.admission, Some(PendingAdmission::Held(held)) if held.waits_for_votes());
+        let votes = self.enforcer.admission.waits_for_votes();
         let ConnectionLease::None { asked, instead } = &mut self.lease else {
             return matches!(self.lease, ConnectionLease::Changing);
         };
@@ -340,8 +336,10 @@ impl<G: Gate> Session<G> {
         undo: UndoRecord,
         cx: &mut StepContext<'_>,
     ) {
-        let text = self.bytes_of(&prepared.decision);
-        let out = cx.out.statement(Permit::grant());
+        let (text, out) = match PreparePermit::new(&prepared.decision) {
+            Some(permit) => (self.bytes_of(&prepared.decision), cx.out.prepare(permit)),
+            None => (write::REFUSED_TEXT, cx.out.control()),
+        };
         write::close(b'S', name, out);
         write::parse(name, text, &prepared.types, out);
         let before = self.prepared.statements.get(name).cloned().map(Box::new);

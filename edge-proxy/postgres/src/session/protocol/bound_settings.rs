@@ -8,11 +8,10 @@ use std::sync::Arc;
 use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
 use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
 
-use crate::approver_view::ApproverView;
-use crate::gate::{Gate, StatementDecision};
+use crate::approver_view::approver_view;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::Session;
-use crate::wire::frame;
-use crate::wire::frame::BindParameters;
+use crate::wire::frame::{self, BindParameters};
 
 /// Returns true for a query that calls `set_config` and uses no relation. One that does might need a row estimate.
 fn only_sets(facts: &StatementFacts) -> bool {
@@ -27,10 +26,10 @@ fn only_sets(facts: &StatementFacts) -> bool {
 #[cold]
 fn decide(
     gate: &mut impl Gate,
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     parameters: ParameterValues,
     now: Timestamp,
-) -> Arc<StatementDecision> {
+) -> Arc<PostgresDecision> {
     match only_sets(&decision.facts) {
         true => gate.rule_with(
             &decision.text,
@@ -45,9 +44,9 @@ fn decide(
 #[inline]
 pub(crate) fn provisional(
     gate: &mut impl Gate,
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     now: Timestamp,
-) -> Arc<StatementDecision> {
+) -> Arc<PostgresDecision> {
     match decision.policy.verdict {
         Verdict::Deny(_) => decide(gate, decision, ParameterValues::Unbound, now),
         _ => decision,
@@ -58,10 +57,10 @@ pub(crate) fn provisional(
 #[inline]
 pub(crate) fn bound(
     gate: &mut impl Gate,
-    decision: &Arc<StatementDecision>,
+    decision: &Arc<PostgresDecision>,
     bind: &[u8],
     now: Timestamp,
-) -> Option<Arc<StatementDecision>> {
+) -> Option<Arc<PostgresDecision>> {
     if decision.facts.settings.is_empty() || !decision.facts.settings.contains(UNBOUND_SETTING) {
         return None;
     }
@@ -83,11 +82,11 @@ pub(crate) fn bound(
 pub(crate) fn note_values<G: Gate>(
     session: &mut Session<G>,
     portal: &[u8],
-    decision: &StatementDecision,
+    decision: &PostgresDecision,
 ) {
     let Some(portal) = session.prepared.portals.get(portal) else { return };
     let bind =
         BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
-    let values = ApproverView::new(b"", &[], bind, decision.redact_binds).values;
+    let values = approver_view(b"", &[], bind, decision.redact_binds).values;
     session.apart.changes.otherwise.note_values(&decision.text, &values);
 }

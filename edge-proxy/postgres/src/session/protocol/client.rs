@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::EndReason;
 use writ_model::facts::{CursorUse, SessionEffect};
-use writ_model::sqlstate::SqlState;
-use writ_model::{StatementFacts, StatementKind, sqlstate};
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{StatementFacts, StatementKind};
 
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
-use crate::gate::{Gate, Permit, StatementDecision};
-use crate::outbox::EndReason;
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::limits::indirect_data::end_copy_in;
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session,
     StepContext, login_change,
 };
-use crate::wire::frame::{FrameHeader, FrameScan};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, FrameHeader, FrameScan};
+use crate::wire::write;
 
 /// out_of_memory.
 const NO_MEMORY: SqlState = SqlState("53200");
@@ -83,7 +83,7 @@ impl<G: Gate> Session<G> {
         if self.replies.would_be_ignored(tag) {
             // The server would ignore everything until Sync, so do not forward it.
             self.frames.client_drop = total;
-            self.throttle.next();
+            self.enforcer.throttle.end_request();
             return Some(0);
         }
         // A message that is already buffered needs no more memory.
@@ -114,7 +114,7 @@ impl<G: Gate> Session<G> {
             return None;
         }
         let whole = rest.get(..total)?;
-        if self.throttle.counts(tag)
+        if self.enforcer.throttle.is_limited()
             && let Some(waits) = self.throttled(header, cx)
         {
             return waits;
@@ -129,7 +129,7 @@ impl<G: Gate> Session<G> {
         let step = self.client_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
             self.freshness.end_message();
-            self.throttle.next();
+            self.enforcer.throttle.end_request();
         }
         (step == MessageOutcome::Taken).then_some(total)
     }
@@ -223,7 +223,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn refuse_frame(
         &mut self,
         header: FrameHeader,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
         let (simple, protocol) = match header.tag {
@@ -243,7 +243,7 @@ impl<G: Gate> Session<G> {
             AdmissionOutcome::Refuse(run) => self.send_refused(header.tag, run, cx),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
         }
-        self.throttle.next();
+        self.enforcer.throttle.end_request();
         self.frames.client_drop = header.total;
         Some(0)
     }
@@ -253,7 +253,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         match self.read(text) {
             Ok(text) => self.rule_read(&text, cx),
             Err(refused) => Some(refused),
@@ -266,7 +266,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let decision = self.rule_text(text, cx)?;
         if let Some(refused) = self.unwritable(&decision) {
             return Some(refused);
@@ -301,7 +301,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let decision = self.rule_text(text, cx)?;
         self.with_executed(decision, cx)
     }
@@ -309,9 +309,9 @@ impl<G: Gate> Session<G> {
     /// Combines a decision with the current decisions on the prepared statements that it executes.
     fn with_executed(
         &mut self,
-        decision: Arc<StatementDecision>,
+        decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         if self.screening.taken().is_some() {
             if self.ends_with_stored(cx) {
                 return None;
@@ -339,11 +339,7 @@ impl<G: Gate> Session<G> {
                 if self.gate.stamp() != stamp {
                     self.note_refreshed();
                 }
-                let counting = self.gate.counts_usage();
-                if counting && !self.usage.counting {
-                    self.usage.bytes_charged = self.usage.bytes_to_client;
-                }
-                self.usage.counting = counting;
+                self.enforcer.usage.set_counting(self.gate.counts_usage());
                 true
             }
             Err(reason) => {
@@ -356,7 +352,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if one query string both uses names and ends a transaction in which earlier
     /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
     /// the string itself.
-    fn uncertain_order(&self, decision: &StatementDecision) -> bool {
+    fn uncertain_order(&self, decision: &PostgresDecision) -> bool {
         let facts = &decision.facts;
         let uses_names = !facts.reads.is_empty()
             || !facts.writes.is_empty()
@@ -388,7 +384,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Vec<Option<Arc<StatementDecision>>>> {
+    ) -> Option<Vec<Option<Arc<PostgresDecision>>>> {
         let mut known: Vec<_> = self.prepared.by_sql.get(name).cloned().unwrap_or_default();
         known.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
         if self.backend_has_other(name) || known.is_empty() || known.len() > SQL_PREPARED_MAX {
@@ -401,9 +397,9 @@ impl<G: Gate> Session<G> {
     /// now differs from what the server has, and `None` if the decision is pending.
     fn still_valid(
         &mut self,
-        before: &Arc<StatementDecision>,
+        before: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Option<Arc<StatementDecision>>> {
+    ) -> Option<Option<Arc<PostgresDecision>>> {
         let fresh = self.rule_text(&before.text, cx)?;
         Some((fresh.sent() == before.sent()).then_some(fresh))
     }
@@ -411,7 +407,7 @@ impl<G: Gate> Session<G> {
     /// Tracks the session state that a forwarded statement may change.
     pub(crate) fn note_effects(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) {
         let facts = &decision.facts;
@@ -446,7 +442,7 @@ impl<G: Gate> Session<G> {
         self.note_taken(decision);
         for cursor in &facts.cursors {
             if let CursorUse::Declare { name, hold } = cursor {
-                self.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
+                self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
             }
         }
         for name in &facts.prepares {
@@ -483,10 +479,5 @@ impl<G: Gate> Session<G> {
         write::bare(b'H', cx.out.control());
         self.replies.flushed = true;
         MessageOutcome::Taken
-    }
-
-    pub(crate) fn forward(&mut self, permit: Permit, whole: &[u8], cx: &mut StepContext<'_>) {
-        cx.out.statement(permit).extend_from_slice(whole);
-        self.replies.in_series();
     }
 }

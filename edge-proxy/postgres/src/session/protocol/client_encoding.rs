@@ -12,7 +12,7 @@ use std::sync::Arc;
 use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{Charset, CharsetError};
 
-use crate::gate::{Gate, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::Session;
 use crate::wire::write;
 
@@ -35,7 +35,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn read<'t>(
         &mut self,
         text: &'t [u8],
-    ) -> Result<Cow<'t, [u8]>, Arc<StatementDecision>> {
+    ) -> Result<Cow<'t, [u8]>, Arc<PostgresDecision>> {
         self.freshness.charset.read(text).map_err(|error| match error {
             CharsetError::Character { .. } => self.gate.refuse(
                 UNTRANSLATABLE,
@@ -61,8 +61,8 @@ impl<G: Gate> Session<G> {
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.
     pub(crate) fn unwritable(
         &mut self,
-        decision: &StatementDecision,
-    ) -> Option<Arc<StatementDecision>> {
+        decision: &PostgresDecision,
+    ) -> Option<Arc<PostgresDecision>> {
         let sure =
             self.server_reads_utf8() || decision.sent().is_ascii() || decision.in_ascii().is_some();
         (!sure).then(|| {
@@ -75,7 +75,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns the bytes to send for a decided statement, given the server's current encoding.
-    pub(crate) fn bytes_of<'r>(&self, decision: &'r StatementDecision) -> &'r [u8] {
+    pub(crate) fn bytes_of<'r>(&self, decision: &'r PostgresDecision) -> &'r [u8] {
         let sent = decision.sent();
         if self.server_reads_utf8() || sent.is_ascii() {
             return sent;
@@ -90,7 +90,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Builds the refusal for a non-ASCII name that could be confused with another.
-    pub(crate) fn unsure_name(&mut self) -> Arc<StatementDecision> {
+    pub(crate) fn unsure_name(&mut self) -> Arc<PostgresDecision> {
         self.gate.refuse(
             sqlstate::REFUSED,
             "the name of a prepared statement or portal is not in ASCII",

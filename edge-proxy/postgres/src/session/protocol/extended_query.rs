@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::{DecisionVersion, Permit, PreparePermit, UsedGrant, admit_continuation};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
 use writ_model::{StatementFacts, Verdict, sqlstate};
@@ -12,9 +13,10 @@ use super::bound_settings;
 use super::client::MessageOutcome;
 use super::pending::{PendingReply, UndoRecord};
 use super::prepared_names::{Portal, PreparedStatement, portal_name};
-use crate::gate::{DecisionVersion, Gate, Permit, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
-use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
+use crate::session::admission::AdmissionOutcome;
+use crate::session::bind_admission::AdmittedBind;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
 use crate::session::login_change::routing::{self, RouteStage};
@@ -22,8 +24,8 @@ use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, Session, StepContext};
-use crate::wire::frame::BindParameters;
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, BindParameters};
+use crate::wire::write::{self, AS_THE_SERVER};
 
 /// The statement name used to make the server raise a refusal. No statement is ever stored under
 /// it.
@@ -38,7 +40,7 @@ pub(crate) struct RevalidatedStatement {
     /// True if the statement was decided again.
     changed: bool,
     /// The decision on the bind values, if the statement's own is provisional.
-    bound: Option<Arc<StatementDecision>>,
+    bound: Option<Arc<PostgresDecision>>,
 }
 
 impl RevalidatedStatement {
@@ -57,7 +59,7 @@ impl RevalidatedStatement {
         }
     }
 
-    fn decision(&self) -> &Arc<StatementDecision> {
+    fn decision(&self) -> &Arc<PostgresDecision> {
         self.bound.as_ref().unwrap_or(&self.prepared.decision)
     }
 }
@@ -79,19 +81,20 @@ impl<'m> ExecuteMessage<'m> {
 
 /// The decision and bind values for an Execute.
 pub(crate) struct ExecuteDecision {
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     /// The Bind message's formats and values.
     bind: Arc<[u8]>,
     types: Option<Arc<[u8]>>,
-    /// True if the portal's approval grant has already been used.
-    granted: bool,
+    /// Set if the portal's approval grant has already been used.
+    grant: Option<UsedGrant>,
     metered: bool,
 }
 
 impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
-    type Ruled = Arc<StatementDecision>;
+    type Ruled = Arc<PostgresDecision>;
     type Run = ();
+    type Permit = PreparePermit;
 
     fn new_name(&self) -> &[u8] {
         self.name
@@ -112,7 +115,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<Arc<StatementDecision>, Arc<StatementDecision>>> {
+    ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
         let of_users = |oid: &u32| *oid >= FIRST_USER_OID;
         // The OIDs follow a two-byte count.
         let oids = self.types.get(2..).unwrap_or_default().chunks_exact(4);
@@ -133,7 +136,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     fn bounds(
         &self,
         session: &mut Session<G>,
-        decision: &mut Arc<StatementDecision>,
+        decision: &mut Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         routing::route(session, decision, RouteStage::Parse, cx).unwrap_or_else(|| {
@@ -144,17 +147,17 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     fn admitted(
         &self,
         session: &mut Session<G>,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<()> {
+    ) -> AdmissionOutcome<PreparePermit, ()> {
         session.admit_prepared(decision, cx)
     }
 
     fn send(
         self,
         session: &mut Session<G>,
-        permit: Permit,
-        (decision, ()): (Arc<StatementDecision>, ()),
+        permit: PreparePermit,
+        (decision, ()): (Arc<PostgresDecision>, ()),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
@@ -164,12 +167,12 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             return;
         }
         if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
-            session.forward(permit, whole, cx);
+            cx.out.prepare(permit).extend_from_slice(whole);
         } else {
             let text = session.bytes_of(&prepared.decision);
-            write::parse(self.name, text, self.types, cx.out.statement(permit));
-            session.replies.in_series();
+            write::parse(self.name, text, self.types, cx.out.prepare(permit));
         }
+        session.replies.in_series();
         let undo = session.prepared.set_statement(self.name, Some(prepared));
         session.replies.pending.push_back(PendingReply::Parse(undo, None));
     }
@@ -178,7 +181,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
 impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
     type Ruled = RevalidatedStatement;
-    type Run = Option<Box<RunningStatement>>;
+    type Run = Option<Box<AdmittedBind>>;
+    type Permit = PreparePermit;
 
     fn new_name(&self) -> &[u8] {
         self.portal
@@ -199,7 +203,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<RevalidatedStatement, Arc<StatementDecision>>> {
+    ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
         let names = &session.prepared;
         let known = names.statements.get(self.statement);
         match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
@@ -237,7 +241,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session: &mut Session<G>,
         ruled: &RevalidatedStatement,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+    ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
         session.admit_bound(ruled.decision(), bind, cx)
     }
@@ -245,8 +249,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     fn send(
         self,
         session: &mut Session<G>,
-        permit: Permit,
-        (renewed, run): (RevalidatedStatement, Option<Box<RunningStatement>>),
+        permit: PreparePermit,
+        (renewed, run): (RevalidatedStatement, Option<Box<AdmittedBind>>),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
@@ -255,24 +259,23 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let decision = session.renew(self.statement, renewed, cx);
         // The server plans the statement now, which may run functions.
         session.note_pin(&decision.facts);
-        session.forward(permit, whole, cx);
+        cx.out.prepare(permit).extend_from_slice(whole);
+        session.replies.in_series();
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
-            session.usage.forget_cursor(self.portal);
+            session.enforcer.usage.forget_cursor(self.portal);
         } else {
             session.prepared.bound.insert(portal_name(self.portal).into());
         }
         let (stamp, bind) = (session.gate.stamp(), self.tail.into());
         let names = Arc::clone(session.gate.names());
-        let granted = run.is_some() && matches!(decision.policy.verdict, Verdict::Hold(_));
-        if let Some(run) = run {
-            session.note_planned(
-                self.portal,
-                RunningStatement { decision: Arc::clone(&decision), ..*run },
-            );
+        let grant = run.as_ref().and_then(|it| it.0.grant());
+        if let Some(mut admitted) = run {
+            admitted.1.decision = Arc::clone(&decision);
+            session.apart.planned.push_back((self.portal.into(), *admitted));
         }
-        let portal = Portal { decision, stamp, names, bind, types, granted };
-        session.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
+        let portal = Portal { decision, stamp, names, bind, types, grant };
+        session.enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
         let undo = session.prepared.set_portal(self.portal, Some(portal));
         session.replies.pending.push_back(PendingReply::Bind(undo));
     }
@@ -282,6 +285,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Execute;
     type Ruled = ExecuteDecision;
     type Run = RunningStatement;
+    type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         !session.portal_unsettled(self.portal, cx)
@@ -300,14 +304,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<ExecuteDecision, Arc<StatementDecision>>> {
+    ) -> Option<Result<ExecuteDecision, Arc<PostgresDecision>>> {
         let Some(portal) = session.prepared.portals.get(self.portal) else {
             let what = "no portal with this name was created by Bind";
             let next = "use FETCH for a cursor, or bind again";
             return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
         };
-        let (bind, types, granted) =
-            (Arc::clone(&portal.bind), portal.types.clone(), portal.granted);
+        let (bind, types, grant) = (Arc::clone(&portal.bind), portal.types.clone(), portal.grant);
         let stands =
             portal.stamp == session.gate.stamp() && portal.decision.facts.executes.is_empty();
         let decision = match stands {
@@ -324,7 +327,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         match session.fetches_bound(&decision.facts) {
             Some(_) if session.replies.awaits_end_of_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
-            None => Some(Ok(ExecuteDecision { decision, bind, types, granted, metered: false })),
+            None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
         }
     }
 
@@ -345,7 +348,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
         ruled.metered = suspends
             || session.is_metered(facts, &policy.limits, Some(self.portal))
-            || session.apart.approved.of(&ruled.decision).is_some();
+            || session.enforcer.has_approved_limit(&ruled.decision);
         if ruled.metered
             && let Some((what, next)) = session.unboundable(facts, &policy.limits)
         {
@@ -363,15 +366,19 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ruled: &ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let ExecuteDecision { decision, bind, types, granted, .. } = ruled;
+        let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
         if session.has_planned()
             && let Some(planned) = session.take_planned(self.portal, decision, cx)
         {
             return planned;
         }
         let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
-        if *granted {
-            session.admit_continuation(decision, bind, cx)
+        if let Some(grant) = *grant {
+            admit_continuation(
+                &mut session.engine(ProtocolKind::Execute, Some(bind), cx),
+                decision,
+                grant,
+            )
         } else {
             session.admit(decision, ProtocolKind::Execute, Some(bind), cx)
         }
@@ -387,12 +394,12 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     ) {
         run.row_limit = self.row_limit;
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.apart.approved.of(&decision).is_some() {
-            session.start_meter(&run, Some(self.portal), cx);
+        if metered || session.enforcer.has_approved_limit(&decision) {
+            session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
             approved_rows::count_before(session, cx);
         }
         if let Some(portal) = session.prepared.portals.get_mut(self.portal) {
-            portal.granted = matches!(decision.policy.verdict, Verdict::Hold(_));
+            portal.grant = permit.grant();
         }
         if !decision.written_back.is_empty() || decision.rewritten.is_some() {
             let portal = session.prepared.portals.get(self.portal);
@@ -401,7 +408,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
         session.describe_screened(self.portal, &decision, cx);
         session.vacate_for(&decision.facts, cx);
-        session.forward(permit, whole, cx);
+        cx.out.statement(permit).extend_from_slice(whole);
+        session.replies.in_series();
         session.note_effects(&decision, cx);
         if !decision.facts.settings.is_empty() {
             bound_settings::note_values(session, self.portal, &decision);
@@ -416,7 +424,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn fetches_bound(
         &mut self,
         facts: &StatementFacts,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let bound = |cursor: &CursorUse| match cursor {
             CursorUse::Fetch(name) => self.prepared.bound.contains(portal_name(name.as_bytes())),
             _ => false,
@@ -435,11 +443,11 @@ impl<G: Gate> Session<G> {
     /// because nothing runs before its Execute.
     pub(crate) fn admit_prepared(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome<()> {
-        if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
-            return AdmissionOutcome::Go(Permit::grant(), ());
+    ) -> AdmissionOutcome<PreparePermit, ()> {
+        if let Some(permit) = PreparePermit::new(decision) {
+            return AdmissionOutcome::Go(permit, ());
         }
         match self.admit(decision, ProtocolKind::Parse, None, cx) {
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
@@ -451,7 +459,7 @@ impl<G: Gate> Session<G> {
     /// and its rows must not mix with others, or because its admission depends on those replies.
     fn runs_behind(
         &mut self,
-        decision: &StatementDecision,
+        decision: &PostgresDecision,
         metered: bool,
         cx: &mut StepContext<'_>,
     ) -> bool {
@@ -481,7 +489,7 @@ impl<G: Gate> Session<G> {
         name: &[u8],
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<RevalidatedStatement, Arc<StatementDecision>>> {
+    ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
         let stamp = self.gate.stamp();
         // E1: the target of an EXECUTE can change without a change of configuration.
         if prepared.stamp == stamp && prepared.decision.facts.executes.is_empty() {
@@ -506,7 +514,7 @@ impl<G: Gate> Session<G> {
         name: &[u8],
         renewed: RevalidatedStatement,
         cx: &mut StepContext<'_>,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let RevalidatedStatement { prepared, lacks, changed, bound } = renewed;
         let undo = match changed {
             true => self.prepared.set_statement(name, Some(prepared.clone())),
@@ -525,7 +533,7 @@ impl<G: Gate> Session<G> {
         self.ready_to_rule(decision.as_ref().map(|decision| &*decision.text), cx)
     }
 
-    fn unknown_statement(&mut self, name: &[u8]) -> Arc<StatementDecision> {
+    fn unknown_statement(&mut self, name: &[u8]) -> Arc<PostgresDecision> {
         if self.prepared.by_sql.contains_key(name) {
             return self.gate.refuse(
                 sqlstate::UNKNOWN_STATEMENT,
@@ -549,7 +557,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<(), Arc<StatementDecision>>> {
+    ) -> Option<Result<(), Arc<PostgresDecision>>> {
         let Some(prepared) = self.prepared.statements.get(name).cloned() else {
             return Some(Err(self.unknown_statement(name)));
         };
@@ -565,7 +573,7 @@ impl<G: Gate> Session<G> {
 
     pub(crate) fn refuse_series(
         &mut self,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {

@@ -4,22 +4,24 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::Permit;
 use writ_model::{Verdict, sqlstate};
 
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
-use crate::wire::frame::BindParameters;
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, BindParameters};
+use crate::wire::write;
 
 impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     const PROTOCOL: ProtocolKind = ProtocolKind::FunctionCall;
-    type Ruled = Arc<StatementDecision>;
+    type Ruled = Arc<PostgresDecision>;
     type Run = RunningStatement;
+    type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.replies.drained(cx)
@@ -33,14 +35,14 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<Arc<StatementDecision>, Arc<StatementDecision>>> {
+    ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
         session.rule_called(self, cx).map(Ok)
     }
 
     fn bounds(
         &self,
         session: &mut Session<G>,
-        decision: &mut Arc<StatementDecision>,
+        decision: &mut Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         // A call that would need metering was already refused.
@@ -50,7 +52,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     fn admitted(
         &self,
         session: &mut Session<G>,
-        decision: &Arc<StatementDecision>,
+        decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         session.admit(
@@ -65,7 +67,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (decision, run): (Arc<StatementDecision>, RunningStatement),
+        (decision, run): (Arc<PostgresDecision>, RunningStatement),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
@@ -81,7 +83,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         call: &frame::FunctionCall,
         cx: &mut StepContext<'_>,
-    ) -> Option<Arc<StatementDecision>> {
+    ) -> Option<Arc<PostgresDecision>> {
         let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
             let what = "the OID in the fast-path function call is unknown";
             return Some(self.only_by_select(what));
@@ -100,7 +102,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
-    fn as_call(&mut self, decision: Arc<StatementDecision>) -> Arc<StatementDecision> {
+    fn as_call(&mut self, decision: Arc<PostgresDecision>) -> Arc<PostgresDecision> {
         let policy = &decision.policy;
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return decision;
@@ -115,7 +117,7 @@ impl<G: Gate> Session<G> {
         self.only_by_select(what)
     }
 
-    fn only_by_select(&mut self, what: &str) -> Arc<StatementDecision> {
+    fn only_by_select(&mut self, what: &str) -> Arc<PostgresDecision> {
         self.gate.refuse(sqlstate::REFUSED, what, "call the function with SELECT")
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::DiagnosticMessage;
 use writ_model::facts::SessionEffect;
 
 use super::prepared_names::{Portal, PreparedStatement};
@@ -9,7 +10,6 @@ use crate::gate::Gate;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::write;
-use crate::wire::write::DiagnosticMessage;
 
 /// A record that reverts a message's assumed effect if the server rejects the message.
 #[derive(Debug)]

@@ -4,14 +4,16 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use writ_enforcement::{DecisionVersion, UsedGrant};
+
 use super::pending::{PendingReply, UndoRecord};
-use crate::gate::{DecisionVersion, SessionNames, StatementDecision};
+use crate::gate::{PostgresDecision, SessionNames};
 use crate::session::PORTAL_NAME_BYTES;
 
 /// A prepared statement.
 #[derive(Debug, Clone)]
 pub(crate) struct PreparedStatement {
-    pub(crate) decision: Arc<StatementDecision>,
+    pub(crate) decision: Arc<PostgresDecision>,
     /// Parameter types as the client sent them.
     pub(crate) types: Arc<[u8]>,
     /// The types of all parameters, once the server has described them.
@@ -29,7 +31,7 @@ impl PreparedStatement {
 /// A portal created by Bind.
 #[derive(Debug, Clone)]
 pub(crate) struct Portal {
-    pub(crate) decision: Arc<StatementDecision>,
+    pub(crate) decision: Arc<PostgresDecision>,
     pub(crate) stamp: DecisionVersion,
     /// The name resolution state at Bind.
     pub(crate) names: Arc<SessionNames>,
@@ -39,7 +41,7 @@ pub(crate) struct Portal {
     pub(crate) types: Option<Arc<[u8]>>,
     /// True if its approval grant was used. Further Executes of this portal continue the same
     /// statement.
-    pub(crate) granted: bool,
+    pub(crate) grant: Option<UsedGrant>,
 }
 
 /// The session's statements and portals, as they will be once the server has processed all pending
@@ -51,7 +53,7 @@ pub(crate) struct PreparedNames {
     /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
     pub(crate) bound: HashSet<Box<[u8]>, ahash::RandomState>,
     /// Every statement forwarded with SQL's PREPARE, by name.
-    pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<StatementDecision>>>,
+    pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<PostgresDecision>>>,
 }
 
 /// Truncates a portal name as PostgreSQL does.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_enforcement::Permit;
 use writ_model::{StatementKind, Verdict, sqlstate};
 
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
@@ -23,7 +24,7 @@ pub(crate) struct QueryMessage<'m>(pub(crate) &'m [u8]);
 
 /// The decision on a Query, and a flag for metering.
 pub(crate) struct QueryDecision {
-    decision: Arc<StatementDecision>,
+    decision: Arc<PostgresDecision>,
     metered: bool,
 }
 
@@ -31,6 +32,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Simple;
     type Ruled = QueryDecision;
     type Run = RunningStatement;
+    type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.replies.drained(cx)
@@ -45,7 +47,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<QueryDecision, Arc<StatementDecision>>> {
+    ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
         session.rule(self.0, cx).map(|decision| Ok(QueryDecision { decision, metered: false }))
     }
 
@@ -72,7 +74,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         ruled.metered = !denied
             && (session.is_metered(&ruled.decision.facts, &policy.limits, None)
-                || session.apart.approved.of(&ruled.decision).is_some());
+                || session.enforcer.has_approved_limit(&ruled.decision));
         match ruled.metered.then(|| session.unwrappable(&ruled.decision)).flatten() {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
@@ -101,8 +103,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     ) {
         session.tell_written_back(&decision, &[], cx);
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.apart.approved.of(&decision).is_some() {
-            session.start_meter(&run, None, cx);
+        if metered || session.enforcer.has_approved_limit(&decision) {
+            session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
             if session.needs_wrap(&decision.facts) {
                 return session.begin_wrap(permit, run, cx);
             }
@@ -119,7 +121,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 /// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
 /// told from another session's, so the committed change would get an error (E10).
 #[inline]
-fn races_with_itself<G: Gate>(session: &Session<G>, decision: &StatementDecision) -> bool {
+fn races_with_itself<G: Gate>(session: &Session<G>, decision: &PostgresDecision) -> bool {
     let facts = &decision.facts;
     ends_transactions(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
@@ -133,15 +135,12 @@ fn races_with_itself<G: Gate>(session: &Session<G>, decision: &StatementDecision
 
 impl<G: Gate> Session<G> {
     /// Refuses a query whose limits cannot be enforced in this form.
-    fn unwrappable(&mut self, decision: &StatementDecision) -> Option<Arc<StatementDecision>> {
+    fn unwrappable(&mut self, decision: &PostgresDecision) -> Option<Arc<PostgresDecision>> {
         let (what, next) = self.why_unwrappable(decision)?;
         Some(self.gate.refuse(sqlstate::REFUSED, what, next))
     }
 
-    fn why_unwrappable(
-        &self,
-        decision: &StatementDecision,
-    ) -> Option<(&'static str, &'static str)> {
+    fn why_unwrappable(&self, decision: &PostgresDecision) -> Option<(&'static str, &'static str)> {
         let facts = &decision.facts;
         if let Some(why) = self.unboundable(facts, &decision.policy.limits) {
             return Some(why);

@@ -3,22 +3,21 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::Timestamp;
 
 use super::partial_frames::take;
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
-use crate::outbox::EndReason;
 use crate::session::freshness::probe::Probe;
 use crate::session::limits::approved_rows;
 use crate::session::limits::indirect_data::shortened_error;
 use crate::session::limits::metering::FrameAction;
 use crate::session::masking::mask_notices::masks_as_data;
 use crate::session::{REPLY_BYTES_MAX, Session, StepContext};
-use crate::wire::frame::{FrameHeader, FrameScan, HEADER_BYTES};
-use crate::wire::write::ErrorPositions;
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
+use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
 
 /// An encoded ParseComplete message.
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
@@ -40,8 +39,8 @@ impl<G: Gate> Session<G> {
             return 0;
         }
         // Account for other sessions' use of shared budgets.
-        if self.usage.charges_running() {
-            self.charge(cx);
+        if self.enforcer.usage.charges_running() {
+            self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
         match self.drops_answer() {
             true => self.on_dropped(input, cx),
@@ -81,7 +80,8 @@ impl<G: Gate> Session<G> {
                     break;
                 }
             }
-            if self.usage.meter.is_some() && self.meter_frame(header, rest, cx) == FrameAction::Drop
+            if self.enforcer.usage.meter.is_some()
+                && self.meter_frame(header, rest, cx) == FrameAction::Drop
             {
                 self.pass(input, from, used, cx);
                 self.frames.upstream_drop = header.total;
@@ -94,7 +94,7 @@ impl<G: Gate> Session<G> {
                 continue;
             }
             if self.is_stream(header.tag) {
-                self.usage.rows_seen += u64::from(self.usage.counting);
+                self.enforcer.usage.rows_seen += u64::from(self.enforcer.usage.counting);
                 self.frames.upstream_pass = header.total;
                 continue;
             }
@@ -166,7 +166,7 @@ impl<G: Gate> Session<G> {
                 self.reply(header.tag, whole, cx);
                 continue;
             }
-            let (start, counted) = (cx.out.to_client.len(), self.usage.bytes_to_client);
+            let (start, counted) = (cx.out.to_client.len(), self.enforcer.usage.bytes_to_client);
             match self.is_plain(header.tag) {
                 true => self.count(header).unwrap_or_else(|what| self.broken(what, cx)),
                 false => self.reply(header.tag, whole, cx),
@@ -174,7 +174,7 @@ impl<G: Gate> Session<G> {
             if self.ended.is_none() {
                 cx.out.to_client.truncate(start);
             }
-            self.usage.bytes_to_client = counted;
+            self.enforcer.usage.bytes_to_client = counted;
         }
         used
     }
@@ -184,14 +184,14 @@ impl<G: Gate> Session<G> {
         if let Some(what) = fault {
             self.broken(what, cx);
         }
-        if self.usage.charges_running() {
-            self.charge(cx);
+        if self.enforcer.usage.charges_running() {
+            self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
     }
 
     fn pass(&mut self, input: &[u8], from: usize, to: usize, cx: &mut StepContext<'_>) {
         if let Some(bytes) = input.get(from..to).filter(|b| !b.is_empty()) {
-            self.usage.bytes_to_client += bytes.len() as u64;
+            self.enforcer.usage.bytes_to_client += bytes.len() as u64;
             cx.out.to_client.extend_from_slice(bytes);
         }
     }
@@ -220,7 +220,7 @@ impl<G: Gate> Session<G> {
             // The answer to a function call is a row of one value.
             (b'V', Some(PendingReply::Query(run))) => {
                 run.rows += 1;
-                self.usage.rows_seen += u64::from(self.usage.counting);
+                self.enforcer.usage.rows_seen += u64::from(self.enforcer.usage.counting);
                 false
             }
             _ => false,
@@ -229,7 +229,7 @@ impl<G: Gate> Session<G> {
             && let Some(PendingReply::Close(undo)) = self.replies.pending.pop_front()
             && let Some(portal) = undo.portal()
         {
-            self.usage.forget_cursor(portal);
+            self.enforcer.usage.forget_cursor(portal);
         }
         Ok(())
     }
@@ -279,7 +279,7 @@ impl<G: Gate> Session<G> {
     }
 
     pub(crate) fn put(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
-        self.usage.bytes_to_client += whole.len() as u64;
+        self.enforcer.usage.bytes_to_client += whole.len() as u64;
         cx.out.to_client.extend_from_slice(whole);
     }
 
@@ -322,7 +322,8 @@ impl<G: Gate> Session<G> {
         body: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        if self.usage.meter.is_some() && approved_rows::defers_completion(self, whole, cx) {
+        if self.enforcer.usage.meter.is_some() && approved_rows::defers_completion(self, whole, cx)
+        {
             return;
         }
         self.replies.copy_in = CopyInState::No;
@@ -334,22 +335,24 @@ impl<G: Gate> Session<G> {
             b's' => self.note_guess_paused(cx),
             _ => {}
         }
-        if self.usage.meter.is_some()
+        if self.enforcer.usage.meter.is_some()
             && self.meter_completion(whole, command, cx) == FrameAction::Drop
         {
             if let Some(PendingReply::Query(run)) = self.replies.pending.front_mut() {
-                run.note_tag(command);
+                run.note_tag(command, frame::rows_of_tag(command));
             }
             return;
         }
         self.put(whole, cx);
         match self.replies.pending.front_mut() {
-            Some(PendingReply::Query(run)) if tag != b's' => run.note_tag(command),
+            Some(PendingReply::Query(run)) if tag != b's' => {
+                run.note_tag(command, frame::rows_of_tag(command))
+            }
             Some(PendingReply::Execute(_)) => {
                 if let Some(mut run) =
                     self.replies.pending.pop_front().and_then(PendingReply::into_run)
                 {
-                    run.note_tag(command);
+                    run.note_tag(command, frame::rows_of_tag(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
@@ -434,7 +437,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         whole: &[u8],
         body: &[u8],
-        refusal: Option<&write::DiagnosticMessage>,
+        refusal: Option<&DiagnosticMessage>,
         positions: ErrorPositions,
         cx: &mut StepContext<'_>,
     ) {
@@ -442,9 +445,11 @@ impl<G: Gate> Session<G> {
         let own = if refusal.is_none() { masks_as_data(body) } else { None };
         let refusal = refusal.or(own.as_ref());
         let cleared = if refusal.is_none() { self.cleared_fields(body) } else { None };
-        let cleared =
-            shortened_error(self.usage.meter.as_deref(), cleared.as_deref().unwrap_or(body))
-                .or(cleared);
+        let cleared = shortened_error(
+            self.enforcer.usage.meter.as_deref(),
+            cleared.as_deref().unwrap_or(body),
+        )
+        .or(cleared);
         let login = self.apart.login.as_deref();
         let cleared =
             login.and_then(|it| it.with_hint(cleared.as_deref().unwrap_or(body))).or(cleared);
@@ -458,7 +463,7 @@ impl<G: Gate> Session<G> {
             }
             None => cx.out.to_client.extend_from_slice(whole),
         }
-        self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
     /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
@@ -519,7 +524,7 @@ impl<G: Gate> Session<G> {
     }
 
     fn ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        if self.usage.meter.is_some()
+        if self.enforcer.usage.meter.is_some()
             && (approved_rows::defers_ready(self, cx)
                 || self.meter_ready(body, cx) == FrameAction::Drop)
         {

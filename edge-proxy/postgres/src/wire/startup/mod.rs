@@ -4,10 +4,11 @@
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, BytesMut};
+use writ_enforcement::DiagnosticMessage;
 use writ_model::{Secret, sqlstate};
 
 use crate::wire::frame::{take_array, take_cstr};
-use crate::wire::write::{DiagnosticMessage, framed};
+use crate::wire::write::framed;
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::wire::frame::{body, error_field};
+use crate::wire::write::DiagnosticFrame;
 
 const DANA: &[u8] = b"user\0dana\0database\0shop\0\0";
 

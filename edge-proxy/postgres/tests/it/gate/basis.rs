@@ -2,7 +2,7 @@
 //! statement (C4, E5).
 
 use writ_edge_postgres::gate::{CatalogView, LocalCatalogResult};
-use writ_edge_postgres::{SessionNames, StatementDecision};
+use writ_edge_postgres::{PostgresDecision, SessionNames};
 use writ_edge_testkit::gates::*;
 use writ_model::implicit_code::{DefinitionVersions, FunctionBody, ImplicitCode};
 use writ_model::{BasisDigest, Function};
@@ -34,7 +34,7 @@ fn basis(
 fn ruled(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
-) -> (PolicyGate, Arc<StatementDecision>) {
+) -> (PolicyGate, Arc<PostgresDecision>) {
     let before = state();
     let (mut relations, mut config) = (relations(), EdgeConfig::clone(&before.config));
     let mut behind = ImplicitCode {

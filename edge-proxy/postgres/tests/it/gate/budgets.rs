@@ -1,9 +1,9 @@
 //! Tests that usage counts against each rule that has a budget, and against every principal in a
 //! delegation chain.
 
-use writ_edge_postgres::gate::BudgetBalance;
-use writ_edge_postgres::usage_ledger::UsageLedger;
 use writ_edge_testkit::gates::*;
+use writ_enforcement::BudgetBalance;
+use writ_enforcement::usage::ledger::UsageLedger;
 use writ_model::{Budget, BudgetWindow};
 
 const BUDGETS: &str = r#"
@@ -30,6 +30,7 @@ impl DatabaseStateSource for Counting {
     fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
+    writ_edge_testkit::source_stubs!(is_newest);
 }
 
 /// Returns gates for dana and her agent that share one ledger.
@@ -62,14 +63,15 @@ fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
 
 fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
     let budgets = budgets(gate, table);
-    gate.left(&budgets, NOW)
+    gate.budgets()
+        .remaining(&budgets, NOW)
         .rows
         .map(|BudgetBalance { left, position }| (left, budgets[position].span))
 }
 
 fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
     let budgets = budgets(gate, table);
-    gate.charge(NOW, (rows, 0), &budgets);
+    gate.budgets().charge(NOW, (rows, 0), &budgets);
 }
 
 fn in_an_hour(left: u64) -> Option<(u64, BudgetWindow)> {

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use writ_edge_postgres::StatementDecision;
+use writ_edge_postgres::PostgresDecision;
 use writ_edge_testkit::gates::*;
 
 const TEXT: &[u8] = b"SELECT id, status FROM orders";
@@ -18,6 +18,7 @@ impl DatabaseStateSource for Switched {
     fn last_heard(&self, _: Timestamp) -> Timestamp {
         NOW
     }
+    writ_edge_testkit::source_stubs!(is_newest, ledger);
 }
 
 /// The inputs of the next `DatabaseState`.
@@ -72,7 +73,7 @@ impl Shop {
     }
 }
 
-fn ruled(gate: &mut PolicyGate) -> Arc<StatementDecision> {
+fn ruled(gate: &mut PolicyGate) -> Arc<PostgresDecision> {
     gate.refresh(NOW).expect("still there");
     // A text is remembered when it comes again.
     let _seen = gate.rule(TEXT, NOW);

@@ -7,7 +7,7 @@ use writ_audit::{
     encode_intent,
 };
 use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
-use writ_edge_postgres::StatementDecision;
+use writ_edge_postgres::PostgresDecision;
 use writ_edge_testkit::gates::*;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
 use writ_policy::{ColumnSensitivity, PolicySubject, RequestContext};
@@ -27,7 +27,7 @@ fn session(who: &str) -> SessionProfile {
 }
 
 /// Returns the audit records of a decision, or `None` if no policy was evaluated.
-fn recorded(who: &str, decision: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
+fn recorded(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedFacts)> {
     let inputs = decision.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
     let (mut facts, mut intent) = (Vec::new(), Vec::new());
@@ -180,7 +180,7 @@ fn what_rules_look_at_is_in_the_record_and_constants_are_not() {
     assert!(shown.contains("orders"), "control");
     let same = gate.rule(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
     let digest =
-        |decision: &StatementDecision| decision.inputs.as_ref().map(|inputs| inputs.digest());
+        |decision: &PostgresDecision| decision.inputs.as_ref().map(|inputs| inputs.digest());
     assert_eq!(digest(&same), digest(&decision), "the same for all values");
     // A value in double quotes is a name for SQL, and for nobody else.
     let quoted = gate.rule(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);

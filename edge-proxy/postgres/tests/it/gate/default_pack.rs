@@ -313,6 +313,7 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         fn last_heard(&self, _: Timestamp) -> Timestamp {
             NOW
         }
+        writ_edge_testkit::source_stubs!(is_newest, ledger);
     }
     let current = Arc::new(Switched(std::sync::Mutex::new(state())));
     let client = ConnectingClient {
@@ -398,7 +399,7 @@ fn what_is_executed_counts_as_it_would_alone() {
         KnownColumns::new(&[], &found),
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
-    let counts = |decision: &writ_edge_postgres::StatementDecision| {
+    let counts = |decision: &writ_edge_postgres::PostgresDecision| {
         (decision.guesses, decision.tries, decision.facts.along)
     };
     for (text, expected) in [
@@ -424,6 +425,7 @@ fn a_transaction_sees_what_others_change_beside_it() {
         fn last_heard(&self, _: Timestamp) -> Timestamp {
             NOW
         }
+        writ_edge_testkit::source_stubs!(is_newest, ledger);
     }
     let before = state();
     let with = |found: &[writ_model::config::ColumnClassification]| {

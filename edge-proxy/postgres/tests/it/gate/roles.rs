@@ -165,6 +165,7 @@ fn a_session_ends_when_its_role_changes() {
         fn last_heard(&self, _: Timestamp) -> Timestamp {
             NOW
         }
+        writ_edge_testkit::source_stubs!(is_newest, ledger);
     }
     let current = Arc::new(Switched(Mutex::new(state(&["*=analyst"]))));
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;

@@ -1,8 +1,9 @@
 //! Tests that only the approved statement runs, and that an approval is valid only while its basis
 //! is unchanged (C4, E5).
 
-use writ_edge_postgres::{ApprovalUpdate, Effect};
+use writ_edge_postgres::Effect;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::ApprovalUpdate;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::{BasisDigest, DurationMs};
 

@@ -1,8 +1,9 @@
 //! Tests cancel requests that arrive while no client statement is running, and messages that are
 //! rejected before they have fully arrived.
 
-use writ_edge_postgres::{EndReason, client_message_bytes_max};
+use writ_edge_postgres::client_message_bytes_max;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::EndReason;
 
 /// Returns a session that is waiting for the reply to its name resolution query.
 fn stale() -> Rig {

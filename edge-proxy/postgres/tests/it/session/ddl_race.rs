@@ -2,9 +2,10 @@
 //! (E3).
 
 use writ_edge_postgres::Effect;
-use writ_edge_postgres::gate::{CatalogFreshness, TouchedColumn};
+use writ_edge_postgres::gate::CatalogFreshness;
 use writ_edge_postgres::pre_approval::DependencyDigests;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::TouchedColumn;
 use writ_model::DurationMs;
 
 /// Returns a session whose principal has masked columns.

@@ -1,8 +1,9 @@
 //! Tests that a FunctionCall message is decided as the equivalent SELECT and forwarded unchanged
 //! (E1).
 
-use writ_edge_postgres::{ApprovalUpdate, Effect};
+use writ_edge_postgres::Effect;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::ApprovalUpdate;
 
 const CALL: u32 = 1;
 const DENY: u32 = 2;

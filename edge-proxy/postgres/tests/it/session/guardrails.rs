@@ -2,8 +2,8 @@
 //! protocol.
 
 use writ_edge_postgres::Effect;
-use writ_edge_postgres::gate::{BudgetBalance, RemainingBudgets};
 use writ_edge_testkit::rig::*;
+use writ_enforcement::{BudgetBalance, RemainingBudgets};
 use writ_model::{Budget, BudgetWindow, Limits};
 
 fn rows(max: u64) -> Limits {

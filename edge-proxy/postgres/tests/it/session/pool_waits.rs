@@ -1,8 +1,9 @@
 //! Tests messages that wait for a pooled connection and never get one.
 
 use writ_edge_postgres::gate::SessionNames;
-use writ_edge_postgres::{ApprovalUpdate, BackendStatements, Effect, EndReason};
+use writ_edge_postgres::{BackendStatements, Effect};
 use writ_edge_testkit::rig::*;
+use writ_enforcement::{ApprovalUpdate, EndReason};
 use writ_model::{DurationMs, sqlstate};
 
 /// Returns a pooled session in which `message` is waiting for a connection.

@@ -3,8 +3,9 @@
 
 use writ_edge_postgres::gate::SessionNames;
 use writ_edge_postgres::session::BACKEND_STATEMENTS_MAX;
-use writ_edge_postgres::{ApprovalUpdate, BackendStatements, Effect};
+use writ_edge_postgres::{BackendStatements, Effect};
 use writ_edge_testkit::rig::*;
+use writ_enforcement::ApprovalUpdate;
 use writ_model::DurationMs;
 
 fn close(name: &str) -> Vec<u8> {

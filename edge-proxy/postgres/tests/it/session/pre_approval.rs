@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use writ_edge_postgres::Effect;
 use writ_edge_postgres::pre_approval::{
     ApprovedChange, DependencyAspect, DependencyDigests, statement,
 };
-use writ_edge_postgres::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, Effect};
 use writ_edge_testkit::rig::*;
+use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate};
 use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
 use writ_model::{DurationMs, Timestamp};
 

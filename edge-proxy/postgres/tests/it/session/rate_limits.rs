@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use writ_edge_postgres::Effect;
-use writ_edge_postgres::rate_limit::{DELAY_MAX_US, TokenBucket};
 use writ_edge_postgres::session::CONTROL_BYTES_MAX;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::throttle::rate_limit::{DELAY_MAX_US, TokenBucket};
 use writ_model::Timestamp;
 
 const SECOND_US: i64 = 1_000_000;
@@ -112,7 +112,7 @@ fn a_refused_execute_fails_its_pipeline_up_to_sync() {
     assert_eq!(tags(&rig.to_server()), "BES");
     rig.server(&[frame(b'2', b""), complete("SELECT 1"), ready(b'I')].concat());
     rig.to_client();
-    while rate.take(rig.now) != writ_edge_postgres::rate_limit::RateLimitOutcome::TooLate {}
+    while rate.take(rig.now) != writ_enforcement::throttle::rate_limit::RateLimitOutcome::TooLate {}
     rig.client(&[bind("", "a"), execute(""), execute(""), sync(), query("select 2")].concat());
     assert_eq!(tags(&rig.to_server()), "B");
     assert_eq!(wakes(&mut rig), [(DELAY_MAX_US, true)]);

@@ -3,12 +3,13 @@
 
 use std::sync::Mutex;
 
-use writ_edge_postgres::{EndReason, Outbox, Session, StepContext, lost_access};
+use writ_edge_postgres::{Outbox, Session, StepContext, lost_access};
 use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseState, DatabaseStateSource, EdgeConfig, Epoch, KnownColumns,
     NOW, PolicyGate, SessionNames, Timestamp,
 };
 use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
+use writ_enforcement::EndReason;
 
 /// A state source whose state can be replaced.
 struct Switched(Mutex<Arc<DatabaseState>>);
@@ -21,6 +22,7 @@ impl DatabaseStateSource for Switched {
     fn last_heard(&self, _: Timestamp) -> Timestamp {
         NOW
     }
+    writ_edge_testkit::source_stubs!(is_newest, ledger);
 }
 
 fn hex(text: &str) -> Vec<u8> {

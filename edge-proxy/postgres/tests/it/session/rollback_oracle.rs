@@ -1,13 +1,13 @@
 //! Tests guessing masked values through writes. Rolled-back writes that involve masked columns
 //! count against an hourly budget (E3).
 
-use writ_edge_postgres::EndReason;
-use writ_edge_postgres::usage_ledger::{BITS_PER_HOUR_MAX, UsageLedger};
 use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseState, DatabaseStateSource, Gate, NOW, PolicyGate, SessionNames,
     Timestamp, Verdict,
 };
 use writ_edge_testkit::rig::*;
+use writ_enforcement::usage::ledger::{BITS_PER_HOUR_MAX, UsageLedger};
+use writ_enforcement::{Budgets, EndReason};
 
 fn rig(bits_max: u64) -> Rig {
     let mut rig = Rig::new();
@@ -204,6 +204,7 @@ impl DatabaseStateSource for Shared {
     fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
+    writ_edge_testkit::source_stubs!(is_newest);
 }
 
 #[test]
@@ -231,11 +232,12 @@ fn a_person_and_its_agents_have_one_budget() {
     let decision = dana.rule(change, NOW);
     assert!(matches!(decision.policy.verdict, Verdict::Allow));
     assert_eq!(decision.guesses, 1);
-    copilot.charge_bits(NOW, BITS_PER_HOUR_MAX - 1);
-    let left =
-        |gate: &PolicyGate, now| gate.bits_left(&decision.policy.limits, now).map(|b| b.left);
+    copilot.budgets().charge_bits(NOW, BITS_PER_HOUR_MAX - 1);
+    let left = |gate: &PolicyGate, now| {
+        gate.budgets().bits_left(&decision.policy.limits, now).map(|b| b.left)
+    };
     assert_eq!(left(&dana, NOW), Some(1));
-    dana.charge_bits(NOW, 1);
+    dana.budgets().charge_bits(NOW, 1);
     assert_eq!(left(&copilot, NOW), Some(0));
     let later = Timestamp(NOW.0 + 3_700_000_000);
     assert_eq!(left(&dana, later), Some(BITS_PER_HOUR_MAX));
@@ -250,6 +252,9 @@ fn policy_sets_the_budget() {
         permit (principal in Group::\"developers\", action == Action::\"WithoutApproval\", resource);";
     let mut gate = writ_edge_testkit::gates::gate_with("user:dana", rule);
     let decision = gate.rule(b"UPDATE customers SET ssn = 'x' WHERE id = 1", NOW);
-    assert_eq!(gate.bits_left(&decision.policy.limits, NOW).map(|bits| bits.max), Some(50_000));
+    assert_eq!(
+        gate.budgets().bits_left(&decision.policy.limits, NOW).map(|bits| bits.max),
+        Some(50_000)
+    );
     assert!(!decision.policy.limits.counts_rows(), "rows pass uncounted");
 }

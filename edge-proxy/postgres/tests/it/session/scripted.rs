@@ -1,8 +1,9 @@
 //! Tests what the session decides, forwards, rewrites, holds and records, with a scripted client
 //! and server.
 
-use writ_edge_postgres::{ApprovalUpdate, Effect};
+use writ_edge_postgres::Effect;
 use writ_edge_testkit::rig::*;
+use writ_enforcement::ApprovalUpdate;
 use writ_model::DurationMs;
 
 #[test]

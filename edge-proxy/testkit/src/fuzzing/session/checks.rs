@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use writ_edge_postgres::ApprovalSubmission;
 use writ_edge_postgres::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
     PRINT_PLAINLY, SET_MARK,
 };
+use writ_enforcement::ApprovalSubmission;
 use writ_model::{BindingDigest, Epoch};
 
 use super::gate::{FuzzGate, LOCKS, Said, plainly};

@@ -5,15 +5,21 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
-use writ_edge_postgres::Gate;
+use writ_edge_postgres::approval_support::{ApprovalSupport, parse_row_counts};
 use writ_edge_postgres::gate::{
-    DdlWatch, DecisionVersion, LocalCatalogResult, RemainingBudgets, SessionNames,
-    StatementDecision,
+    CatalogFreshness, CatalogView, DdlWatch, LocalCatalogResult, PostgresDecision, RetainedColumn,
+    SessionNames,
 };
+use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_postgres::screen::ValueDetector;
+use writ_edge_postgres::{Gate, message_redaction};
+use writ_enforcement::{ApprovedTemplate, Budgets, DecisionVersion, StatementDecision};
+use writ_model::approval::impact::{Impact, RowCounts};
+use writ_model::approval::template::Template;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::SqlState;
-use writ_model::{Budget, Timestamp, Verdict};
+use writ_model::{BasisDigest, Catalog, Decision, DurationMs, StatementFacts, Timestamp, Verdict};
+use writ_sql::{DryRunObstacle, StatementHints};
 
 use crate::rig::{WordGate, profile, verdict};
 
@@ -78,7 +84,7 @@ impl FuzzGate {
 
     /// Decides a multi-statement query. Merges the statements' facts and takes the strictest
     /// verdict.
-    fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
+    fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.rule(text, now)).expect("just made");
         let (mut facts, mut policy) = ((*whole.facts).clone(), (*whole.policy).clone());
@@ -118,10 +124,14 @@ impl FuzzGate {
         policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
         let (facts, policy) = (Arc::new(facts), Arc::new(policy));
-        self.note(StatementDecision { facts, policy, rewritten, ..whole })
+        self.note(PostgresDecision {
+            common: StatementDecision { facts, policy, ..whole.common },
+            rewritten,
+            ..whole
+        })
     }
 
-    fn note(&mut self, mut decision: StatementDecision) -> Arc<StatementDecision> {
+    fn note(&mut self, mut decision: PostgresDecision) -> Arc<PostgresDecision> {
         let text = decision.text.to_vec();
         let epoch = decision.policy.epoch.0;
         decision.profile = profile(&String::from_utf8_lossy(&text), epoch);
@@ -138,9 +148,27 @@ impl FuzzGate {
     }
 }
 
-impl writ_edge_postgres::approval_support::ApprovalSupport for FuzzGate {}
+impl ApprovalSupport for FuzzGate {
+    crate::stubs::approval_stubs!();
+}
 
-impl DdlWatch for FuzzGate {}
+impl DdlWatch for FuzzGate {
+    fn definitions(&self, _own: bool) -> CatalogFreshness {
+        CatalogFreshness::Known
+    }
+    fn is_outdated(&self) -> bool {
+        false
+    }
+    fn look_takes(&self) -> DurationMs {
+        DurationMs(0)
+    }
+    fn hides_values(&self) -> bool {
+        false
+    }
+    fn hides_described(&self, _description: &[u8]) -> bool {
+        false
+    }
+}
 
 impl Gate for FuzzGate {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
@@ -156,18 +184,18 @@ impl Gate for FuzzGate {
     fn stamp(&self) -> DecisionVersion {
         DecisionVersion(1 + self.changes)
     }
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         self.combined(text, now)
     }
-    fn locks(&self, _decision: &StatementDecision) -> Option<Vec<String>> {
+    fn locks(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         Some(vec![LOCKS.to_owned()])
     }
     fn rule_execute(
         &mut self,
-        outer: &StatementDecision,
-        prepared: &[Option<Arc<StatementDecision>>],
+        outer: &PostgresDecision,
+        prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let decision = self.words.rule_execute(outer, prepared, now);
         let mut decision = Arc::into_inner(decision).expect("just made");
         // If the outer statement is held or refused, that verdict applies whatever it executes.
@@ -180,7 +208,7 @@ impl Gate for FuzzGate {
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         self.words.function_call_text(oid, arguments)
     }
-    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
+    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         self.words.refuse(code, what, next_step)
     }
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {
@@ -201,7 +229,7 @@ impl Gate for FuzzGate {
     fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         self.words.set_own_catalog(read)
     }
-    fn wants_estimate(&self, decision: &StatementDecision) -> bool {
+    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
         self.words.wants_estimate(decision)
     }
     fn rule_expecting(
@@ -209,7 +237,7 @@ impl Gate for FuzzGate {
         text: &[u8],
         rows: Option<u64>,
         now: Timestamp,
-    ) -> Arc<StatementDecision> {
+    ) -> Arc<PostgresDecision> {
         let decision = self.words.rule_expecting(text, rows, now);
         self.note(Arc::into_inner(decision).expect("just made"))
     }
@@ -219,10 +247,23 @@ impl Gate for FuzzGate {
     fn counts_usage(&self) -> bool {
         self.words.counts_usage()
     }
-    fn charge(&self, now: Timestamp, taken: (u64, u64), budgets: &[Budget]) {
-        self.words.charge(now, taken, budgets);
+    fn budgets(&self) -> &impl Budgets {
+        &self.words
     }
-    fn left(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
-        self.words.left(budgets, now)
+    fn basis(&self, decision: &PostgresDecision, _executes: &[&[u8]]) -> BasisDigest {
+        let mut digest = [0; 32];
+        let epoch = decision.policy.epoch.0.to_be_bytes();
+        digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
+        BasisDigest(digest)
     }
+    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
+        Vec::new()
+    }
+    fn footing(&self, _decisions: &[&PostgresDecision], _seen: CatalogView) -> DependencyDigests {
+        DependencyDigests::default()
+    }
+    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>> {
+        None
+    }
+    crate::stubs::gate_stubs!();
 }

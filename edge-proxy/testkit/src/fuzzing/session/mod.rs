@@ -15,7 +15,7 @@ use client::Client;
 pub use pool::{forgetful, leaky, pooling};
 use server::Server;
 use world::World;
-use writ_edge_postgres::EndReason;
+use writ_enforcement::EndReason;
 
 use super::choices::Choices;
 use super::wire;

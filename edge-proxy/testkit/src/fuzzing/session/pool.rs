@@ -1,7 +1,7 @@
 //! Fuzzes pooled sessions of one principal. Each client must see what it would see on a dedicated
 //! connection.
 
-use writ_edge_postgres::EndReason;
+use writ_enforcement::EndReason;
 
 use super::world::{Fault, Shelf, World};
 use super::{

@@ -11,9 +11,8 @@ pub use sharing::{Fault, Shelf};
 use writ_audit::{
     EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementEffect as RecordEffect,
 };
-use writ_edge_postgres::{
-    ApprovalSubmission, ApprovalUpdate, Effect, Journal, JournalFull, Outbox, Session, StepContext,
-};
+use writ_edge_postgres::{Effect, Outbox, Session, StepContext};
+use writ_enforcement::{ApprovalSubmission, ApprovalUpdate, Journal, JournalFull};
 use writ_model::{DurationMs, Timestamp};
 
 use super::checks::Checks;

@@ -1,22 +1,24 @@
 //! The reasons for ending a metered statement, and the errors that report them.
 
 use writ_model::approval::RUN_AGAIN_HINT;
-use writ_model::{Budget, BudgetWindow, sqlstate};
+use writ_model::{Budget, BudgetWindow, Timestamp, sqlstate};
 
-use super::approved_rows::RowLimit;
-use super::metering::ends_transactions;
-use crate::gate::StatementDecision;
-use crate::session::admission::detail;
-use crate::session::freshness::ddl_race::ddl_race_error;
-use crate::session::running::RunningStatement;
-use crate::wire::write::DiagnosticMessage;
+use crate::decision::StatementDecision;
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::meter::{changes_rows, returns_rows};
+use crate::metering::row_limit::RowLimit;
+use crate::usage::{BudgetBalance, Budgets, RemainingBudgets};
 
 /// The reason for ending a metered statement.
-pub(in crate::session) enum CutoffReason {
+#[derive(Debug)]
+pub enum CutoffReason {
+    /// The statement returns more than this many rows.
     Rows(u64),
+    /// The statement returns more than this many bytes.
     Bytes(u64),
     /// A budget of this unit, `rows` or `bytes`, is used up.
     Budget(&'static str, Option<Budget>),
+    /// The statement changes too many rows.
     Affected {
         /// The maximum number of rows that the statement may change.
         max: u64,
@@ -29,19 +31,19 @@ pub(in crate::session) enum CutoffReason {
     ChangedOfDelegation,
     /// The rows are fetched in batches, so the number of changed rows would arrive too late.
     Uncounted,
-    /// Concurrent DDL changed the objects that the statement uses.
-    DdlRace,
+    /// The engine has a reason of its own.
+    Engine(Box<DiagnosticMessage>),
     /// The changed rows exceed those that an approval covers.
     Approved(RowLimit),
 }
 
 impl CutoffReason {
-    pub(super) fn message(&self, run: &RunningStatement) -> DiagnosticMessage {
+    /// Returns the error for the client.
+    #[must_use]
+    pub fn message(&self, decision: &StatementDecision) -> DiagnosticMessage {
         let (what, next) = match self {
-            Self::Approved(limit) => return limit.error(&run.decision),
-            Self::DdlRace => {
-                return ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
-            }
+            Self::Approved(limit) => return limit.error(decision),
+            Self::Engine(error) => return DiagnosticMessage::clone(error),
             Self::Rows(max) => (
                 format!("the statement returns more than {max} rows, the limit set by policy"),
                 "ask for fewer rows with WHERE or LIMIT",
@@ -50,10 +52,10 @@ impl CutoffReason {
                 format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
-            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), &run.decision),
+            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), decision),
             Self::ChangedOfDelegation => {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
-                return delegation_limit(what.to_owned(), &run.decision);
+                return delegation_limit(what.to_owned(), decision);
             }
             Self::Affected { max, along, asks_next } => (
                 match along {
@@ -75,14 +77,14 @@ impl CutoffReason {
                 "nothing was changed; execute it without a limit on rows",
             ),
         };
-        limit_reached(what, next, &run.decision)
+        limit_reached(what, next, decision)
     }
 }
 
 fn limit_reached(what: String, next: &str, decision: &StatementDecision) -> DiagnosticMessage {
     let hint = format!("{next}, or ask a policy author about the named rules");
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = detail(decision, None);
+    message.detail = decision.detail(None);
     message
 }
 
@@ -94,16 +96,12 @@ fn delegation_limit(what: String, decision: &StatementDecision) -> DiagnosticMes
 }
 
 /// Returns the error for an exhausted budget of a delegation.
-pub(super) fn delegation_used_up(unit: &str, decision: &StatementDecision) -> DiagnosticMessage {
+fn delegation_used_up(unit: &str, decision: &StatementDecision) -> DiagnosticMessage {
     delegation_limit(format!("the delegation's budget of {unit} is used up"), decision)
 }
 
 /// Returns the error for an exhausted budget. It names the rule that set the budget.
-pub(super) fn used_up(
-    unit: &str,
-    budget: Option<&Budget>,
-    decision: &StatementDecision,
-) -> DiagnosticMessage {
+fn used_up(unit: &str, budget: Option<&Budget>, decision: &StatementDecision) -> DiagnosticMessage {
     let Some(budget) = budget else {
         return limit_reached(
             format!("a budget of {unit} is used up"),
@@ -122,4 +120,31 @@ pub(super) fn used_up(
     let mut message = limit_reached(what, next, decision);
     message.detail = format!("rule={} epoch={}", budget.rule, decision.policy.epoch);
     message
+}
+
+/// Returns an error if the statement's budget is exhausted. The statement must not run at all,
+/// because its errors could leak data too. Statements that change rows are exempt from
+/// the budgets of rows and bytes.
+#[inline]
+pub(crate) fn exhausted_budget(
+    decision: &StatementDecision,
+    accounts: &impl Budgets,
+    now: Timestamp,
+) -> Option<DiagnosticMessage> {
+    let budgets = &decision.policy.limits.budgets;
+    if budgets.is_empty() {
+        return None;
+    }
+    if let Some(what) = accounts.exhausted_unit(&decision.facts, now) {
+        return Some(delegation_used_up(what, decision));
+    }
+    if !returns_rows(&decision.facts) || changes_rows(&decision.facts) {
+        return None;
+    }
+    let RemainingBudgets { rows, bytes } = accounts.remaining(budgets, now);
+    let spent = |rest: Option<BudgetBalance>, what| {
+        rest.filter(|rest| rest.left == 0)
+            .map(|rest| used_up(what, budgets.get(rest.position), decision))
+    };
+    spent(rows, "rows").or_else(|| spent(bytes, "bytes"))
 }

@@ -1,0 +1,250 @@
+//! One attempt to admit a statement.
+
+use std::sync::Arc;
+
+use writ_audit::{ProtocolKind, StatementEffect};
+use writ_model::{ApprovalId, Denial, Verdict};
+use writ_policy::session::EXHAUSTED_RULE;
+
+use super::{PendingAdmission, messages};
+use crate::admission::AdmissionOutcome;
+use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, EngineContext};
+use crate::admission::permit::{Permit, UsedGrant};
+use crate::decision::{EngineDecision, StatementDecision};
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::cutoff::exhausted_budget;
+use crate::recording::{IntentParts, RunningStatement};
+use crate::usage::Budgets;
+
+pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
+
+/// Tries to admit the client's current statement. Call it again after each event.
+#[inline]
+pub fn admit<E: Engine>(engine: &mut E, decision: &Arc<E::Decision>) -> Outcome<E> {
+    let mut attempt = AdmissionAttempt { engine, decision };
+    match attempt.take_pending() {
+        None => attempt.start(),
+        Some(PendingAdmission::Held(held)) => attempt.resume(held),
+        Some(PendingAdmission::Recorded { seq, run }) => attempt.permit_if_durable(seq, run),
+    }
+}
+
+/// Admits a further fetch from a statement whose grant was already used. It is recorded, but needs no new approval.
+pub fn admit_continuation<E: Engine>(
+    engine: &mut E,
+    decision: &Arc<E::Decision>,
+    _: UsedGrant,
+) -> Outcome<E> {
+    let mut attempt = AdmissionAttempt { engine, decision };
+    if let Some(PendingAdmission::Recorded { seq, run }) = attempt.take_pending() {
+        return attempt.permit_if_durable(seq, run);
+    }
+    let number = attempt.next_number();
+    match &decision.policy.verdict {
+        Verdict::Deny(denial) => attempt.deny(number, denial),
+        Verdict::Allow | Verdict::Hold(_) => {
+            attempt.record(number, decision, None, AdmissionKind::Covered)
+        }
+    }
+}
+
+/// Records a statement that the engine cannot run, whatever policy has decided.
+pub fn withhold<E: Engine>(
+    engine: &mut E,
+    decision: &Arc<E::Decision>,
+    error: DiagnosticMessage,
+) -> RunningStatement<E::Decision> {
+    let mut attempt = AdmissionAttempt { engine, decision };
+    let number = attempt.next_number();
+    attempt.record_refusal(number, decision, None, error)
+}
+
+/// Abandons the pending admission, records this, and cancels its approval request. Returns the error for the client if
+/// the statement was held.
+pub fn abandon<E: Engine>(engine: &mut E, reason: &'static str) -> Option<DiagnosticMessage> {
+    let pending = engine.context().enforcer.admission.pending.take()?;
+    let run = match pending {
+        PendingAdmission::Recorded { run, .. } => run,
+        PendingAdmission::Held(held) => {
+            engine.emit(AdmissionEvent::AbandonDryRun);
+            engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
+            let (cx, approval) = (engine.context(), held.id.as_ref());
+            // The engine's current message is no longer the held statement.
+            let parts = IntentParts {
+                number: held.number,
+                protocol: ProtocolKind::Simple,
+                effect: StatementEffect::Withheld,
+                approval,
+                values: None::<E::Values>,
+                is_masked: held.decision.is_masked(),
+            };
+            let error = messages::approval_ended(&held.decision, approval, reason);
+            if cx
+                .enforcer
+                .recorder
+                .write_intent(&held.decision, &parts, cx.journal, cx.now)
+                .is_err()
+            {
+                return Some(error);
+            }
+            RunningStatement {
+                refusal: Some(Box::new(error)),
+                ..RunningStatement::new(held.number, &held.decision, cx.now)
+            }
+        }
+    };
+    let cx = engine.context();
+    cx.enforcer.finish(&run, true, cx.budgets, cx.journal, cx.now);
+    run.refusal.map(|error| *error)
+}
+
+/// The current decision on a statement, and the engine that made it.
+pub(super) struct AdmissionAttempt<'a, E: Engine> {
+    pub(super) engine: &'a mut E,
+    pub(super) decision: &'a Arc<E::Decision>,
+}
+
+impl<E: Engine> AdmissionAttempt<'_, E> {
+    /// Takes the pending admission if it is for this statement, and abandons it otherwise.
+    #[inline]
+    fn take_pending(&mut self) -> Option<PendingAdmission<E::Decision>> {
+        if !self.engine.context().enforcer.admission.pending.as_ref()?.is_for(self.decision) {
+            abandon(self.engine, "another statement replaced it");
+        }
+        self.engine.context().enforcer.admission.pending.take()
+    }
+
+    #[inline]
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.engine.context().enforcer.recorder.next_number()
+    }
+
+    #[inline]
+    fn start(&mut self) -> Outcome<E> {
+        let (number, decision) = (self.next_number(), self.decision);
+        let exhausted = self.engine.check_leak_budget(decision).or_else(|| {
+            let cx = self.engine.context();
+            exhausted_budget(decision, cx.budgets, cx.now)
+        });
+        match (&decision.policy.verdict, exhausted) {
+            (Verdict::Deny(denial), _) => self.deny(number, denial),
+            (Verdict::Allow | Verdict::Hold(_), Some(error)) => self.deny_by_budget(number, error),
+            (Verdict::Allow, None) => self.record(number, decision, None, AdmissionKind::Allowed),
+            (Verdict::Hold(terms), None) => self.hold(number, terms),
+        }
+    }
+
+    /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the
+    /// decision `recorded`.
+    pub(super) fn record(
+        &mut self,
+        number: u64,
+        recorded: &StatementDecision,
+        approval: Option<&ApprovalId>,
+        kind: AdmissionKind,
+    ) -> Outcome<E> {
+        let decision = self.decision;
+        self.engine.on_admitted(decision, kind);
+        let EngineContext { enforcer, budgets, journal, now, protocol, values, .. } =
+            self.engine.context();
+        budgets.charge_statement(&decision.facts, now);
+        // E6: a strict statement waits for its record; an approved one is strict by definition.
+        let is_strict = decision.policy.strict || approval.is_some();
+        let approval = approval.or(enforcer.admission.deployment.as_deref());
+        let parts = IntentParts {
+            number,
+            protocol,
+            effect: StatementEffect::Forwarded,
+            approval,
+            values,
+            is_masked: decision.is_masked(),
+        };
+        let run = RunningStatement::new(number, decision, now);
+        match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
+            Err(_full) => AdmissionOutcome::Refuse(refuse_unrecorded(run)),
+            Ok(seq) if is_strict && !enforcer.recorder.is_durable(seq) => {
+                self.engine.emit(AdmissionEvent::Sync(seq));
+                self.permit_if_durable(seq, run)
+            }
+            Ok(_) => AdmissionOutcome::Go(Permit::new(decision), run),
+        }
+    }
+
+    fn permit_if_durable(&mut self, seq: u64, run: RunningStatement<E::Decision>) -> Outcome<E> {
+        let cx = self.engine.context();
+        if !cx.enforcer.recorder.is_durable(seq) {
+            cx.enforcer.admission.pending = Some(PendingAdmission::Recorded { seq, run });
+            return AdmissionOutcome::Wait;
+        }
+        AdmissionOutcome::Go(
+            Permit::new(self.decision),
+            RunningStatement { started: cx.now, ..run },
+        )
+    }
+
+    #[cold]
+    pub(super) fn deny(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
+        let error = match self.engine.submitted_change(self.decision) {
+            Some(Ok((change, recorded))) => return self.request_change(number, change, recorded),
+            Some(Err(error)) => error,
+            None => {
+                DiagnosticMessage::error(self.decision.sqlstate, &denial.reason, &denial.next_step)
+            }
+        };
+        // A refusal without a next step imitates the server's own error, so it names no rule.
+        let error = if error.hint.is_empty() { error } else { error.about(self.decision, None) };
+        self.refuse(number, None, error)
+    }
+
+    #[cold]
+    fn deny_by_budget(&mut self, number: u64, error: DiagnosticMessage) -> Outcome<E> {
+        let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
+        let denied = self.decision.overridden(EXHAUSTED_RULE, Verdict::Deny(denial));
+        AdmissionOutcome::Refuse(self.record_refusal(
+            number,
+            denied.as_ref().unwrap_or(self.decision),
+            None,
+            error,
+        ))
+    }
+
+    pub(super) fn refuse(
+        &mut self,
+        number: u64,
+        approval: Option<&ApprovalId>,
+        error: DiagnosticMessage,
+    ) -> Outcome<E> {
+        AdmissionOutcome::Refuse(self.record_refusal(number, self.decision, approval, error))
+    }
+
+    fn record_refusal(
+        &mut self,
+        number: u64,
+        recorded: &StatementDecision,
+        approval: Option<&ApprovalId>,
+        error: DiagnosticMessage,
+    ) -> RunningStatement<E::Decision> {
+        self.engine.emit(AdmissionEvent::AbandonDryRun);
+        let EngineContext { enforcer, journal, now, protocol, values, .. } = self.engine.context();
+        let parts = IntentParts {
+            number,
+            protocol,
+            effect: StatementEffect::Withheld,
+            approval,
+            values,
+            is_masked: self.decision.is_masked(),
+        };
+        let run = RunningStatement::new(number, self.decision, now);
+        match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
+            Ok(_) => RunningStatement { refusal: Some(Box::new(error)), ..run },
+            // The statement is refused either way, but the error now reports the full spool.
+            Err(_full) => refuse_unrecorded(run),
+        }
+    }
+}
+
+/// Refuses a statement whose intent did not fit in the spool. It gets no outcome record, because no
+/// space was reserved for one.
+fn refuse_unrecorded<D>(run: RunningStatement<D>) -> RunningStatement<D> {
+    RunningStatement { refusal: Some(Box::new(messages::spool_full())), recorded: false, ..run }
+}

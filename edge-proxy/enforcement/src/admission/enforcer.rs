@@ -1,0 +1,82 @@
+//! The enforcement state of one session.
+
+use writ_audit::SessionProfile;
+use writ_model::{Delegation, Timestamp};
+
+use crate::admission::Admission;
+use crate::decision::{EngineDecision, StatementDecision};
+use crate::metering::session_usage::SessionUsage;
+use crate::recording::{Journal, RunningStatement, StatementRecorder};
+use crate::throttle::StatementThrottle;
+use crate::usage::Budgets;
+
+/// Owns a session's admissions, records, meters and rate limit. `D` is [`crate::Engine::Decision`], and `S` is
+/// [`crate::Engine::MeterState`].
+#[derive(Debug)]
+pub struct Enforcer<D, S> {
+    /// The statement that waits, and the limits of the approved ones.
+    pub admission: Admission<D>,
+    /// The session's audit records.
+    pub recorder: StatementRecorder,
+    /// The rows and bytes that the client has received.
+    pub usage: SessionUsage<S>,
+    /// The statement rate limit.
+    pub throttle: StatementThrottle,
+}
+
+impl<D: EngineDecision, S: Default> Enforcer<D, S> {
+    /// Creates the state of a new session. `deployment` is [`crate::Authorization::deployment`].
+    #[must_use]
+    pub fn new(profile: SessionProfile, deployment: Option<&Delegation>) -> Self {
+        let deployment = deployment.and_then(|it| it.id.as_str().parse().ok()).map(Box::new);
+        Self {
+            admission: Admission { pending: None, approved: Box::default(), deployment },
+            recorder: StatementRecorder::new(profile),
+            usage: SessionUsage::default(),
+            throttle: StatementThrottle::default(),
+        }
+    }
+
+    /// Returns true if an approval limits the rows of this statement.
+    #[inline]
+    #[must_use]
+    pub fn has_approved_limit(&self, decision: &StatementDecision) -> bool {
+        self.admission.approved.limit_of(decision).is_some()
+    }
+
+    /// Starts metering a statement that is about to be forwarded. `portal` is the cursor that it executes, if any.
+    pub fn start_meter(
+        &mut self,
+        run: &RunningStatement<D>,
+        portal: Option<&[u8]>,
+        budgets: &impl Budgets,
+        now: Timestamp,
+    ) {
+        self.usage.start_meter(
+            run,
+            self.admission.approved.limit_of(&run.decision),
+            portal,
+            budgets,
+            now,
+        );
+    }
+
+    /// Writes a statement's outcome, and charges its output to the budgets.
+    #[inline]
+    pub fn finish(
+        &mut self,
+        run: &RunningStatement<D>,
+        cancelled: bool,
+        budgets: &impl Budgets,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) {
+        let output =
+            (self.usage.rows_of_cut(run.number).unwrap_or(run.rows), self.usage.take_bytes());
+        self.recorder.write_outcome(run, output, cancelled, journal, now);
+        if self.usage.counting {
+            self.usage.charge(budgets, now);
+        }
+        self.usage.end_meter(run.number);
+    }
+}

@@ -1,0 +1,202 @@
+//! The state machine of a statement's approval request (C4), whether the statement is held or
+//! requests pre-approval.
+
+use std::sync::Arc;
+
+use writ_model::{ApprovalId, BasisDigest, Verdict};
+
+use super::messages;
+use crate::admission::messages::{CHANGED, approval_ended};
+use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate};
+use crate::decision::{DecisionVersion, EngineDecision, StatementDecision};
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::row_limit::RowLimit;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum HoldStage {
+    Asked,
+    Waiting,
+    Granted,
+    Using,
+    Used,
+    /// The request exists, but the session does not wait for it. The statement can be run again
+    /// later.
+    Left,
+    Ended(String),
+}
+
+/// The kind of approval that a statement has requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HoldKind {
+    /// Approval of this statement, which is held.
+    Waiting,
+    /// Use of this statement's position in a pre-approved change, or of a template.
+    Approved,
+    /// Pre-approval of this statement, because holding its transaction would block other sessions.
+    Later,
+    /// Pre-approval of a change that this statement only submits.
+    Change,
+}
+
+impl From<&ApprovalPurpose> for HoldKind {
+    fn from(purpose: &ApprovalPurpose) -> Self {
+        match purpose {
+            ApprovalPurpose::Waits => Self::Waiting,
+            ApprovalPurpose::Approved { .. } | ApprovalPurpose::Template(_) => Self::Approved,
+            ApprovalPurpose::Ahead(_) => Self::Later,
+            ApprovalPurpose::Proposal(..) => Self::Change,
+        }
+    }
+}
+
+/// The state of the final check, which the engine advances.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub enum RecheckState {
+    /// The check has not started.
+    #[default]
+    Open,
+    /// The server is taking the locks.
+    Locking,
+    /// The locks are held, and the catalog is being read.
+    Reading,
+    /// The definitions are fixed until the end of the transaction.
+    Done,
+    /// The check failed for this reason.
+    Failed(String),
+}
+
+/// A statement that waits for an approval.
+#[derive(Debug)]
+pub struct HeldStatement<D> {
+    pub(super) id: Option<ApprovalId>,
+    pub(super) number: u64,
+    pub(super) decision: Arc<D>,
+    pub(super) kind: HoldKind,
+    pub(super) stage: HoldStage,
+    /// The number of earlier requests for this statement that became void.
+    pub(super) repeats: u32,
+    /// The basis on which approval was requested.
+    pub(super) basis: BasisDigest,
+    /// The version at which the basis was last verified.
+    pub(super) version: DecisionVersion,
+    /// The state of [`crate::Engine::recheck`].
+    pub recheck: RecheckState,
+    /// The request, while it waits for its dry run.
+    pub(super) unsent: Option<Box<ApprovalSubmission>>,
+    /// The limit that an approval puts on the statement.
+    pub(super) limit: Option<RowLimit>,
+}
+
+impl<D: EngineDecision> HeldStatement<D> {
+    pub(super) fn new(
+        request: &ApprovalSubmission,
+        decision: Arc<D>,
+        version: DecisionVersion,
+    ) -> Self {
+        let limit = match &request.purpose {
+            ApprovalPurpose::Template(template) => Some(RowLimit::Template(Arc::clone(template))),
+            _ => None,
+        };
+        Self {
+            id: None,
+            number: request.number,
+            decision,
+            kind: HoldKind::from(&request.purpose),
+            stage: HoldStage::Asked,
+            repeats: 0,
+            basis: request.binding.basis,
+            version,
+            recheck: RecheckState::Open,
+            unsent: None,
+            limit,
+        }
+    }
+
+    /// Returns the id of the request, once the control plane has assigned it.
+    #[must_use]
+    pub fn id(&self) -> Option<&ApprovalId> {
+        self.id.as_ref()
+    }
+
+    /// Returns the decision under which approval was requested.
+    #[must_use]
+    pub fn decision(&self) -> &D {
+        &self.decision
+    }
+
+    /// Returns true if the statement claims a position in a pre-approved change.
+    #[must_use]
+    pub fn is_part_of_change(&self) -> bool {
+        self.kind == HoldKind::Approved && self.template().is_none()
+    }
+
+    /// Returns the template under which the statement is to run.
+    pub(super) fn template(&self) -> Option<&ApprovedTemplate> {
+        match self.limit.as_ref()? {
+            RowLimit::Template(template) => Some(template),
+            RowLimit::Measured(..) => None,
+        }
+    }
+
+    pub(super) fn apply_update(&mut self, update: ApprovalUpdate) -> Option<DiagnosticMessage> {
+        let mut notice = None;
+        match (&self.stage, update) {
+            // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
+            // session moves to another request.
+            (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
+                if self.kind != HoldKind::Waiting =>
+            {
+                self.id = Some(id);
+                self.stage = match self.kind {
+                    HoldKind::Change => HoldStage::Left,
+                    HoldKind::Later | HoldKind::Approved | HoldKind::Waiting => HoldStage::Waiting,
+                };
+            }
+            (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Later => {
+                self.stage = HoldStage::Left;
+            }
+            (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
+                if let Verdict::Hold(terms) = &self.decision.policy.verdict {
+                    notice = Some(messages::waiting_notice(
+                        &self.decision,
+                        terms,
+                        &id,
+                        expires.0 / 1_000,
+                    ));
+                }
+                self.id = Some(id);
+                self.stage = HoldStage::Waiting;
+            }
+            (HoldStage::Waiting, ApprovalUpdate::Granted) => self.stage = HoldStage::Granted,
+            (HoldStage::Using, ApprovalUpdate::Used) => self.stage = HoldStage::Used,
+            (HoldStage::Ended(_), _) => {}
+            (_, ApprovalUpdate::Ended(reason)) => self.stage = HoldStage::Ended(reason),
+            // Ignore late and duplicate updates (C4: they never lead to an allow).
+            _ => {}
+        }
+        notice
+    }
+
+    /// Returns true if the statement is waiting for votes.
+    pub(super) fn waits_for_votes(&self) -> bool {
+        matches!(self.stage, HoldStage::Asked | HoldStage::Waiting)
+    }
+
+    /// Returns true if the statement was assumed to be part of a pre-approved change, but that
+    /// claim was rejected.
+    pub(super) fn is_claim_rejected(&self) -> bool {
+        self.kind == HoldKind::Approved
+            && self.id.is_none()
+            && matches!(self.stage, HoldStage::Ended(_))
+    }
+
+    /// Returns the error for the client if the statement does not run.
+    pub(super) fn final_error(&self, decision: &StatementDecision) -> DiagnosticMessage {
+        match (&self.stage, &self.id, self.kind) {
+            (HoldStage::Ended(reason), id, _) => approval_ended(decision, id.as_ref(), reason),
+            (_, Some(id), HoldKind::Change) => messages::change_requested(decision, id),
+            (_, Some(id), _) => messages::run_later(decision, id),
+            (_, None, _) => approval_ended(decision, None, CHANGED),
+        }
+    }
+}

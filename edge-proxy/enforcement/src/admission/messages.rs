@@ -1,0 +1,113 @@
+//! The errors and notices about held statements.
+
+use writ_model::{ApprovalId, ApprovalStep, HoldTerms, Verdict, sqlstate};
+
+use crate::decision::StatementDecision;
+use crate::diagnostic::DiagnosticMessage;
+
+/// The reason given when an approval is void because its basis changed.
+pub(super) const CHANGED: &str =
+    "the statement's effect or its rules changed after approval was requested; run it again";
+
+pub(super) fn waiting_notice(
+    decision: &StatementDecision,
+    terms: &HoldTerms,
+    id: &ApprovalId,
+    seconds: u64,
+) -> DiagnosticMessage {
+    let (approvers, reason) = (ApprovalStep::describe_all(&terms.steps()), &terms.reason);
+    let (what, command) = match (terms.confirm, terms.quorum) {
+        (false, _) => (format!("approval {id} by {approvers}"), "approve"),
+        (true, 0) => (format!("confirmation {id} by the responsible user"), "confirm"),
+        (true, _) => (
+            format!("confirmation {id} by the responsible user, then approval by {approvers}"),
+            "confirm",
+        ),
+    };
+    let hint = format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)");
+    DiagnosticMessage::notice(format!("waiting for {what}, for {seconds} s: {reason}"), hint)
+        .about(decision, Some(id))
+}
+
+pub(super) fn approval_ended(
+    decision: &StatementDecision,
+    id: Option<&ApprovalId>,
+    reason: &str,
+) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::APPROVAL_ENDED,
+        format!("the statement was not approved: {reason}"),
+        deployment_hint(decision).unwrap_or_else(|| {
+            format!(
+                "nothing was changed; ask the approvers, then run it again{}",
+                migration_hint(decision)
+            )
+        }),
+    );
+    message.detail = decision.detail(id);
+    message
+}
+
+/// Returns the error for a statement that needs approval but could not be held.
+pub(super) fn run_later(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::REFUSED,
+        "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
+        format!(
+            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}{}",
+            migration_hint(decision)
+        ),
+    );
+    message.detail = decision.detail(Some(id));
+    message
+}
+
+/// Returns the response to a pre-approval request.
+pub(super) fn change_requested(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::REFUSED,
+        format!("approval {id} was requested; nothing has run yet"),
+        format!("run the change once it is approved: writ approvals show {id}"),
+    );
+    message.detail = decision.detail(Some(id));
+    message
+}
+
+/// Returns the error for an approved statement that cannot be forwarded. Its grant is already
+/// consumed.
+pub(super) fn not_run(
+    decision: &StatementDecision,
+    id: Option<&ApprovalId>,
+    reason: &str,
+) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::APPROVAL_ENDED,
+        format!("the statement was approved but did not run: {reason}"),
+        "nothing was changed; run it again to ask for another approval",
+    );
+    message.detail = decision.detail(id);
+    message
+}
+
+pub(super) fn spool_full() -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::UNAVAILABLE,
+        "the statement cannot be recorded: the edge's audit spool is full, or your quota of it is used up",
+        "nothing was sent to the database; ask an operator to restore the audit lake or enlarge the spool",
+    )
+}
+
+/// Returns the end of a hint for DDL that did not run, which a migration tool may have sent.
+pub(super) fn migration_hint(decision: &StatementDecision) -> &'static str {
+    if decision.facts.has_permanent_ddl() {
+        "; a migration tool needs only one approval under `writ migrate`"
+    } else {
+        ""
+    }
+}
+
+/// Returns the hint for a statement that a deployment's guard held in vain.
+pub(super) fn deployment_hint(decision: &StatementDecision) -> Option<String> {
+    let Verdict::Hold(terms) = &decision.policy.verdict else { return None };
+    writ_policy::session::deployment::is_deployment_decision(&decision.policy).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
+}

@@ -1,0 +1,121 @@
+//! Admission turns a decision into a [`Permit`], after waiting for an approval and a durable audit record if those are
+//! required.
+//!
+//! The client's message stays in the engine's input buffer while admission waits. The engine decides it and calls
+//! [`crate::admit`] again after each event.
+
+pub(crate) mod attempt;
+pub(crate) mod enforcer;
+pub(crate) mod engine;
+pub(crate) mod hold;
+mod messages;
+pub(crate) mod permit;
+mod request;
+
+use writ_model::ApprovalId;
+
+use crate::admission::engine::AdmissionEvent;
+use crate::admission::hold::{HeldStatement, HoldStage};
+use crate::admission::permit::Permit;
+use crate::approval::ApprovalUpdate;
+use crate::decision::EngineDecision;
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::row_limit::ApprovedLimits;
+use crate::recording::RunningStatement;
+
+/// The result of an admission attempt.
+#[derive(Debug)]
+pub enum AdmissionOutcome<D, P = Permit, R = RunningStatement<D>> {
+    /// Forward the statement.
+    Go(P, R),
+    /// Refuse the statement with [`RunningStatement::refusal`].
+    Refuse(RunningStatement<D>),
+    /// Admission is waiting for an event.
+    Wait,
+}
+
+/// A statement whose admission is not finished.
+#[derive(Debug)]
+enum PendingAdmission<D> {
+    Held(Box<HeldStatement<D>>),
+    /// The statement's intent is written, and must be durable before the statement is forwarded (E6).
+    Recorded {
+        seq: u64,
+        run: RunningStatement<D>,
+    },
+}
+
+impl<D: EngineDecision> PendingAdmission<D> {
+    /// Returns true if this admission is for exactly the statement that `decision` would send (E1).
+    fn is_for(&self, decision: &D) -> bool {
+        match self {
+            Self::Held(held) => held.decision.text == decision.text,
+            Self::Recorded { run, .. } => {
+                !decision.is_denied()
+                    && run.decision.text == decision.text
+                    && run.decision.forwarded_text() == decision.forwarded_text()
+            }
+        }
+    }
+}
+
+/// The state of a session's admissions.
+#[derive(Debug)]
+pub struct Admission<D> {
+    pending: Option<PendingAdmission<D>>,
+    /// The row limits of the approved statements.
+    pub approved: Box<ApprovedLimits>,
+    /// The approval that covers all statements of a deployment's session.
+    deployment: Option<Box<ApprovalId>>,
+}
+
+impl<D: EngineDecision> Admission<D> {
+    /// Returns true if a statement waits for an approval or for its record.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Returns the statement that is held for approval.
+    #[must_use]
+    pub fn held(&self) -> Option<&HeldStatement<D>> {
+        let PendingAdmission::Held(held) = self.pending.as_ref()? else { return None };
+        Some(held)
+    }
+
+    /// Like [`Self::held`].
+    pub fn held_mut(&mut self) -> Option<&mut HeldStatement<D>> {
+        let PendingAdmission::Held(held) = self.pending.as_mut()? else { return None };
+        Some(held)
+    }
+
+    /// Returns true if a statement is held and has no grant yet. It needs no connection.
+    #[must_use]
+    pub fn waits_for_votes(&self) -> bool {
+        self.held().is_some_and(HeldStatement::waits_for_votes)
+    }
+
+    /// Returns the statement that waits for its record, with the record's sequence number.
+    #[must_use]
+    pub fn recorded(&self) -> Option<(u64, &RunningStatement<D>)> {
+        let PendingAdmission::Recorded { seq, run } = self.pending.as_ref()? else { return None };
+        Some((*seq, run))
+    }
+
+    /// Delivers an update on the approval request of statement `number`. Returns a notice for the client.
+    pub fn on_approval(
+        &mut self,
+        number: u64,
+        update: ApprovalUpdate,
+    ) -> Option<DiagnosticMessage> {
+        // C4: an update on an abandoned request does not apply to its replacement.
+        self.held_mut().filter(|held| held.number == number)?.apply_update(update)
+    }
+
+    /// Ends the hold because the client cancelled it. Returns `None` if no statement is held.
+    pub fn on_cancel(&mut self) -> Option<AdmissionEvent> {
+        let (held, reason) = (self.held_mut()?, "cancelled by the client");
+        held.stage = HoldStage::Ended(reason.to_owned());
+        Some(AdmissionEvent::CancelApproval { id: held.id.clone(), reason })
+    }
+}

@@ -1,0 +1,318 @@
+//! Requests approvals, and uses their grants (C4).
+
+use std::sync::Arc;
+
+use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
+use writ_model::approval::template::RULE_PREFIX;
+use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW, GrantBinding};
+use writ_model::{BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict};
+use writ_policy::session::deployment::APPROVED_RULE;
+
+use super::{PendingAdmission, messages};
+use crate::admission::AdmissionOutcome;
+use crate::admission::attempt::{AdmissionAttempt, Outcome};
+use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, HoldCheck, HoldPlan};
+use crate::admission::hold::{HeldStatement, HoldKind, HoldStage, RecheckState};
+use crate::approval::{ApprovalSubmission, ChangeSubmission};
+use crate::decision::EngineDecision;
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::row_limit::RowLimit;
+use crate::recording::BindValues;
+
+/// The most times that approval is requested again for a held statement because its basis or its effect changed.
+const REPEATS_MAX: u32 = 16;
+
+type Held<E> = HeldStatement<<E as Engine>::Decision>;
+
+impl<E: Engine> AdmissionAttempt<'_, E> {
+    /// Requests approval, unless the statement is too large to show to approvers in full.
+    #[cold]
+    pub(super) fn hold(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
+        let decision = self.decision;
+        match self.engine.can_hold(decision) {
+            HoldCheck::Wait => return AdmissionOutcome::Wait,
+            HoldCheck::Refuse(error) => return self.refuse(number, None, error),
+            HoldCheck::DropsNoData => {
+                if self.engine.context().enforcer.admission.deployment.is_some()
+                    && let Some(allowed) = decision.overridden(APPROVED_RULE, Verdict::Allow)
+                {
+                    return self.record(number, &allowed, None, AdmissionKind::Covered);
+                }
+            }
+            HoldCheck::Hold => {}
+        }
+        let plan = self.engine.plan_hold(decision, true);
+        if let Some(mut error) = plan.shown.refusal() {
+            error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
+            return self.refuse(number, None, error.about(decision, None));
+        }
+        self.request(number, terms, plan, 0, None)
+    }
+
+    /// Holds the statement, and requests its approval as soon as its dry run is over. `measured` replaces the dry run.
+    fn request(
+        &mut self,
+        number: u64,
+        terms: &HoldTerms,
+        plan: HoldPlan,
+        repeats: u32,
+        measured: Option<DryRunResult>,
+    ) -> Outcome<E> {
+        let decision = self.decision;
+        let content = ChangeSubmission {
+            purpose: plan.purpose,
+            impact: None,
+            terms: HoldTerms { expires: plan.expires.unwrap_or(terms.expires), ..terms.clone() },
+            rules: decision.policy.rules.iter().map(ToString::to_string).collect(),
+            kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
+            touched: decision.touched.to_vec(),
+            objects: decision.facts.changed_objects().collect(),
+            shown: plan.shown,
+        };
+        let request = self.submission(number, content, decision.forwarded_text());
+        let mut held =
+            HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
+        (held.repeats, held.unsent) = (repeats, Some(request));
+        self.send_when_measured(&mut held, measured);
+        self.keep_waiting(Box::new(held))
+    }
+
+    /// Replaces a request. A new statement number makes the session ignore updates for the old one.
+    fn request_again(
+        &mut self,
+        may_reuse: bool,
+        repeats: u32,
+        measured: Option<DryRunResult>,
+    ) -> Outcome<E> {
+        let Verdict::Hold(terms) = &self.decision.policy.verdict else {
+            return AdmissionOutcome::Wait;
+        };
+        let (number, plan) = (self.next_number(), self.engine.plan_hold(self.decision, may_reuse));
+        self.request(number, terms, plan, repeats, measured)
+    }
+
+    /// Requests the approval of a change or a template that the statement only submits.
+    pub(super) fn request_change(
+        &mut self,
+        number: u64,
+        change: ChangeSubmission,
+        recorded: Arc<E::Decision>,
+    ) -> Outcome<E> {
+        let request = self.submission(number, change, &[]);
+        let held = HeldStatement::new(&request, recorded, self.engine.context().version);
+        self.engine.emit(AdmissionEvent::RequestApproval(request));
+        self.keep_waiting(Box::new(HeldStatement { kind: HoldKind::Change, ..held }))
+    }
+
+    fn submission(
+        &mut self,
+        number: u64,
+        content: ChangeSubmission,
+        sent: &[u8],
+    ) -> Box<ApprovalSubmission> {
+        let ChangeSubmission { purpose, terms, rules, kinds, touched, objects, shown, impact } =
+            content;
+        let binding = self.binding(self.engine.basis(self.decision));
+        Box::new(ApprovalSubmission {
+            number,
+            statement_id: self.engine.context().enforcer.recorder.statement_id(number),
+            digest: binding.digest(),
+            sent: sent.to_vec(),
+            epoch: self.decision.policy.epoch,
+            binding,
+            terms,
+            rules,
+            kinds,
+            touched,
+            objects,
+            shown,
+            purpose,
+            impact,
+        })
+    }
+
+    fn binding(&mut self, basis: BasisDigest) -> GrantBinding {
+        let cx = self.engine.context();
+        let profile = cx.enforcer.recorder.profile();
+        GrantBinding {
+            principal: profile.principal.clone(),
+            session: profile.session.clone(),
+            database: profile.database.clone(),
+            role: cx.role.to_owned(),
+            search_path: cx.search_path.to_vec(),
+            statement: self.decision.text.to_vec(),
+            bind: cx.values.map(|it| it.as_bytes().to_vec()).unwrap_or_default(),
+            basis,
+        }
+    }
+
+    fn keep_waiting(&mut self, held: Box<Held<E>>) -> Outcome<E> {
+        self.engine.context().enforcer.admission.pending = Some(PendingAdmission::Held(held));
+        AdmissionOutcome::Wait
+    }
+
+    /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
+    fn send_when_measured(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
+        let Some(mut request) = held.unsent.take() else { return };
+        if held.kind != HoldKind::Approved {
+            let (mut dry_run, mut limit) = (None, None);
+            let digest = request.binding.joint_digest();
+            if request.terms.dry_run {
+                dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
+                if dry_run.is_none() {
+                    held.unsent = Some(request);
+                    return;
+                }
+            }
+            let approved = &mut self.engine.context().enforcer.admission.approved;
+            if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
+                // The real run may differ from a dry run for good, as under another time zone.
+                if let Some(counts) = approved.measured_excess(digest) {
+                    tables.raise_to(counts);
+                }
+                let margin = request.terms.row_margin.unwrap_or_default();
+                limit = Some(margin.limit(tables, &own_changes(&self.decision.facts, tables)));
+                held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
+            }
+            approved.forget_excess();
+            request.impact =
+                self.engine.impact(self.decision).map(|impact| Impact { dry_run, limit, ..impact });
+        }
+        self.engine.emit(AdmissionEvent::RequestApproval(request));
+    }
+
+    /// Advances a hold after an event.
+    #[cold]
+    pub(super) fn resume(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
+        let decision = self.decision;
+        if let Some(outcome) = self.check_basis(&mut held) {
+            return outcome;
+        }
+        if held.is_claim_rejected() {
+            // No pre-approved change or template covers the statement, so it needs its own approval.
+            if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
+                let text = format!("template {} does not apply: {reason}", template.terms.name);
+                self.notify(DiagnosticMessage::notice(text, "").about(&held.decision, None));
+            }
+            return self.request_again(false, 0, None);
+        }
+        if let Verdict::Deny(denial) = &decision.policy.verdict
+            && held.kind != HoldKind::Change
+            && !matches!(held.stage, HoldStage::Ended(_))
+        {
+            // E1: a catalog change or the time can turn a hold into a denial within one epoch. No approval overrides that.
+            self.cancel_request(&held, "policy now refuses the statement");
+            return self.deny(held.number, denial);
+        }
+        match &held.stage {
+            HoldStage::Asked => self.send_when_measured(&mut held, None),
+            HoldStage::Waiting | HoldStage::Using => {}
+            HoldStage::Granted => {
+                if let Some(outcome) = self.use_grant(&mut held) {
+                    return outcome;
+                }
+            }
+            HoldStage::Used => match self.engine.recheck(&mut held, decision) {
+                None => {}
+                Some(Ok(())) => return self.record_approved(&held),
+                Some(Err(reason)) => {
+                    return self.refuse(
+                        held.number,
+                        held.id(),
+                        messages::not_run(decision, held.id(), &reason),
+                    );
+                }
+            },
+            HoldStage::Left | HoldStage::Ended(_) => {
+                // The submission of a change is recorded as held, not as denied.
+                let decision =
+                    if held.kind == HoldKind::Change { &held.decision } else { decision };
+                let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
+                return attempt.refuse(held.number, held.id(), held.final_error(decision));
+            }
+        }
+        self.keep_waiting(held)
+    }
+
+    /// Cancels the request if its basis has changed (C4, E5). Returns the outcome of a new request, if there is one.
+    fn check_basis(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
+        let version = self.engine.context().version;
+        if matches!(held.stage, HoldStage::Ended(_))
+            || held.version == version
+            || held.basis == self.engine.basis(self.decision)
+        {
+            held.version = version;
+            return None;
+        }
+        self.cancel_request(held, BASIS_CHANGED);
+        self.engine.emit(AdmissionEvent::AbandonDryRun);
+        held.stage = HoldStage::Ended(messages::CHANGED.to_owned());
+        // Do not wait for a new approval while holding locks that block other sessions.
+        let can_repeat = matches!(self.decision.policy.verdict, Verdict::Hold(_))
+            && held.recheck == RecheckState::Open
+            && held.repeats < REPEATS_MAX;
+        can_repeat.then(|| self.request_again(true, held.repeats + 1, None))
+    }
+
+    /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval instead and returns the
+    /// outcome of that.
+    fn use_grant(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
+        let (id, binding) = (held.id.clone()?, self.binding(held.basis));
+        // This check only spares the client an error. The run itself is checked before it commits.
+        if let Some(RowLimit::Measured(approved, _)) = &held.limit
+            && held.repeats < REPEATS_MAX
+        {
+            let result = self.engine.dry_run(self.decision, binding.joint_digest(), true)?;
+            if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
+                self.cancel_request(held, EFFECT_GREW);
+                let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
+                self.notify(
+                    DiagnosticMessage::notice(format!("{EFFECT_GREW}; asking again"), hint)
+                        .about(self.decision, Some(&id)),
+                );
+                return Some(self.request_again(false, held.repeats + 1, Some(result)));
+            }
+        }
+        let (number, epoch) = (held.number, held.decision.policy.epoch);
+        self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest(), epoch });
+        held.stage = HoldStage::Using;
+        None
+    }
+
+    /// Records a statement whose grant is used, and applies the approval's row limit to it.
+    fn record_approved(&mut self, held: &Held<E>) -> Outcome<E> {
+        let decision = self.decision;
+        let rule = held.template().map(|it| format!("{RULE_PREFIX}{}", it.terms.name));
+        let allowed = rule.and_then(|rule| decision.overridden(&rule, Verdict::Allow));
+        let outcome = self.record(
+            held.number,
+            allowed.as_ref().unwrap_or(decision),
+            held.id(),
+            AdmissionKind::Approved,
+        );
+        let cx = self.engine.context();
+        let values = cx.values.as_ref().map_or(&[][..], BindValues::as_bytes);
+        cx.enforcer.admission.approved.set(&decision.text, values, held.limit.clone());
+        outcome
+    }
+
+    fn cancel_request(&mut self, held: &Held<E>, reason: &'static str) {
+        self.engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
+    }
+
+    fn notify(&mut self, notice: DiagnosticMessage) {
+        self.engine.emit(AdmissionEvent::Notice(Box::new(notice)));
+    }
+}
+
+/// Marks the changes that a statement makes to its own tables, if its dry run changed nothing.
+fn own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
+    let has = |kind| u64::from(facts.kinds.contains(&kind));
+    let changes = RowChanges {
+        inserted: has(StatementKind::Insert),
+        updated: has(StatementKind::Update),
+        deleted: has(StatementKind::Delete),
+    };
+    let own = facts.writes.iter().filter(|it| measured.0.is_empty() && !it.columns.is_empty());
+    RowCounts(own.map(|it| (format!("{}.{}", it.schema, it.name), changes)).collect())
+}

@@ -1,0 +1,158 @@
+//! The content of approval requests, and the updates that the control plane sends about them.
+
+use std::sync::Arc;
+
+use writ_model::approval::impact::Impact;
+use writ_model::approval::template::Template;
+use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX};
+use writ_model::pre_approval::PreApproval;
+use writ_model::{
+    ApprovalId, BindingDigest, DatabaseName, DurationMs, Epoch, HoldTerms, Timestamp, sqlstate,
+};
+
+use crate::decision::TouchedColumn;
+use crate::diagnostic::DiagnosticMessage;
+
+/// The SQL and bind values that approvers see.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ApproverView {
+    /// The statement, and below it the prepared ones that it executes.
+    pub statement: String,
+    /// The bind values.
+    pub values: String,
+}
+
+impl ApproverView {
+    /// Returns a refusal if the view is too long to show. It is never truncated, because the
+    /// important part may be at the end.
+    #[must_use]
+    pub fn refusal(&self) -> Option<DiagnosticMessage> {
+        let (what, bytes) = match (self.statement.len(), self.values.len()) {
+            (text, _) if text > SHOWN_TEXT_BYTES_MAX => ("text", text),
+            (_, values) if values > SHOWN_TEXT_BYTES_MAX => ("list of bind values", values),
+            _ => return None,
+        };
+        Some(DiagnosticMessage::error(
+            sqlstate::TOO_LARGE,
+            format!(
+                "the statement needs an approval, but its {what} has {bytes} bytes: approvers must see all of it, and the limit is {SHOWN_TEXT_BYTES_MAX}"
+            ),
+            "split it into several statements, leave out comments, or load the data into a table of its own first and refer to that",
+        ))
+    }
+}
+
+/// A template that may run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApprovedTemplate {
+    /// The id of its approval request.
+    pub id: ApprovalId,
+    /// The database in which it may run.
+    pub database: DatabaseName,
+    /// Its SQL.
+    pub sql: String,
+    /// Its terms.
+    pub terms: Template,
+    /// The time at which it expires.
+    pub usable_until: Timestamp,
+}
+
+/// The purpose of an approval request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ApprovalPurpose {
+    /// The statement is held until the request is decided.
+    Waits,
+    /// The statement is part of a pre-approved change.
+    Approved {
+        /// The id of the change's approval request.
+        change: ApprovalId,
+        /// The index of the statement in the change.
+        place: u32,
+        /// The number of following statements in the same query string. All of them are consumed
+        /// together.
+        places_after: u32,
+    },
+    /// Requests pre-approval. No session waits, and the statements can be run once the request is
+    /// approved.
+    Ahead(Box<PreApproval>),
+    /// The statement is a run of an approved template.
+    Template(Arc<ApprovedTemplate>),
+    /// Proposes a template. No session waits.
+    Proposal(Box<PreApproval>, Box<Template>),
+}
+
+/// A request for approval of a statement or a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApprovalSubmission {
+    /// The statement's number in the session. Updates carry it, so that an update for an older
+    /// request is not applied to a newer one.
+    pub number: u64,
+    /// The idempotency key of the request.
+    pub statement_id: String,
+    /// Everything that the grant is bound to (C4).
+    pub binding: GrantBinding,
+    /// The SQL that would be forwarded, with masks applied. Row estimates use this and never the
+    /// client's SQL (E3). Empty for a change that runs later.
+    pub sent: Vec<u8>,
+    /// The binding's digest.
+    pub digest: BindingDigest,
+    /// The terms that policy set.
+    pub terms: HoldTerms,
+    /// The determining rules.
+    pub rules: Vec<String>,
+    /// The statement's kinds.
+    pub kinds: Vec<&'static str>,
+    /// The columns that it touches.
+    pub touched: Vec<TouchedColumn>,
+    /// The names of the objects that it changes, other than through `touched`.
+    pub objects: Vec<String>,
+    /// The full content shown to approvers.
+    pub shown: ApproverView,
+    /// The epoch under which the request is made.
+    pub epoch: Epoch,
+    /// The purpose of the request.
+    pub purpose: ApprovalPurpose,
+    /// The impact report, unless the statement is already approved.
+    pub impact: Option<Impact>,
+}
+
+/// A change in the state of an approval request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ApprovalUpdate {
+    /// The request was created and is waiting for votes.
+    Pending {
+        /// The id of the request.
+        id: ApprovalId,
+        /// The time until the request expires.
+        expires: DurationMs,
+    },
+    /// The request was not decided immediately. A session that blocks other sessions stops waiting.
+    NotAtOnce,
+    /// There are enough votes: the grant may be used.
+    Granted,
+    /// The grant was consumed for exactly this statement, which may now be forwarded.
+    Used,
+    /// The request ended without a grant, or the grant does not cover the statement.
+    Ended(String),
+}
+
+/// The content of a pre-approval request for a whole change, or of a proposed template.
+#[derive(Debug)]
+pub struct ChangeSubmission {
+    /// The change or the template.
+    pub purpose: ApprovalPurpose,
+    /// The impact report.
+    pub impact: Option<Impact>,
+    /// The merged terms of its statements.
+    pub terms: HoldTerms,
+    /// The determining rules.
+    pub rules: Vec<String>,
+    /// The statements' kinds.
+    pub kinds: Vec<&'static str>,
+    /// The columns that they touch.
+    pub touched: Vec<TouchedColumn>,
+    /// The other objects that they change.
+    pub objects: Vec<String>,
+    /// The full content shown to approvers.
+    pub shown: ApproverView,
+}

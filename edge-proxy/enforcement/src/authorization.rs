@@ -1,0 +1,258 @@
+//! Decides whether a principal may have a session, and checks that again when the configuration changes.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use writ_model::config::{
+    ActorError, Database, EdgeConfig, Environment, StaleConfigAction, resolve_delegated,
+};
+use writ_model::label::LabelText;
+use writ_model::{
+    Actor, AuthenticationFacts, Decision, DelegatedContext, Delegation, Denial, DurationMs, Limits,
+    PrincipalId, SessionChannel, StatementFacts, Timestamp, Usage,
+};
+use writ_policy::session::{PolicyContext, SessionRules, connect, refusal, role_of};
+use writ_policy::{Policies, PolicySubject, RequestContext};
+
+use crate::usage::accounts::UsageAccounts;
+use crate::usage::ledger::UsageLedger;
+
+/// The rule in the refusal of a statement because the edge has lost its control plane (E5).
+pub const STALE_CONFIGURATION_RULE: &str = "stale-configuration";
+
+/// The identity and connection details of a client.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ConnectingClient {
+    /// The authenticated principal.
+    pub principal: PrincipalId,
+    /// The client's IP address.
+    pub address: Option<IpAddr>,
+    /// The `application_name` that the client reported.
+    pub application_name: String,
+    /// The facts of the login, if the client's token comes from single sign-on.
+    pub authentication: Option<Arc<AuthenticationFacts>>,
+    /// The delegation and the channel, if the client's token is for a delegation.
+    pub delegated: Option<Arc<DelegatedContext>>,
+}
+
+impl ConnectingClient {
+    /// Returns the person of the session's delegation, if it has one.
+    pub fn person(&self) -> Option<&PrincipalId> {
+        self.delegated.as_ref()?.delegation.acts_for()
+    }
+
+    /// Resolves the session's principal and its chain, with the groups that they have at `now`.
+    fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
+        Ok(resolve_delegated(config, &self.principal, self.person())?.at(now))
+    }
+
+    fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
+        RequestContext {
+            now,
+            client_address: self.address,
+            application_name: self.application_name.clone(),
+            authentication: self.authentication.clone(),
+            delegated: self.delegated.clone(),
+            usage,
+            rows_expected: None,
+            rows_undone: None,
+        }
+    }
+
+    fn check_connect(
+        &self,
+        inputs: PolicyInputs<'_>,
+        now: Timestamp,
+        usage: Usage,
+    ) -> Result<(Actor, Limits), Denial> {
+        let actor = self.actor(inputs.config, now).map_err(|error| Denial {
+            reason: error.to_string(),
+            next_step: "ask an administrator".into(),
+        })?;
+        let limits = connect(inputs.policies, &inputs.subject(&actor), &self.context(now, usage))?;
+        Ok((actor, limits))
+    }
+}
+
+/// The configuration of one database under one epoch (E5).
+#[derive(Debug, Clone, Copy)]
+pub struct PolicyInputs<'a> {
+    /// The epoch's configuration.
+    pub config: &'a EdgeConfig,
+    /// Its policies, compiled.
+    pub policies: &'a Policies,
+    /// The database.
+    pub database: &'a Database,
+}
+
+impl<'a> PolicyInputs<'a> {
+    /// Returns the subject of a question about `actor` in this database.
+    #[must_use]
+    pub fn subject(self, actor: &'a Actor) -> PolicySubject<'a> {
+        let is_protected = self.config.environment.as_ref().is_none_or(Environment::is_protected);
+        PolicySubject { actor, database: self.database, is_protected, epoch: self.config.epoch }
+    }
+
+    /// Returns the environment's fallback if the control plane has been silent for too long.
+    #[inline]
+    pub fn stale_action(self, silence: impl FnOnce() -> DurationMs) -> Option<StaleConfigAction> {
+        let rules = self.config.environment.as_ref()?;
+        (rules.when_stale != StaleConfigAction::GoOn && silence() > rules.staleness_max)
+            .then_some(rules.when_stale)
+    }
+
+    /// Returns a refusal if the result of [`Self::stale_action`] does not allow the statement.
+    #[must_use]
+    pub fn stale_refusal(
+        self,
+        action: StaleConfigAction,
+        facts: &StatementFacts,
+    ) -> Option<Decision> {
+        (action == StaleConfigAction::Refuse || facts.is_strict()).then(|| {
+let reason = "this edge has not heard from its control plane for longer than the environment allows";
+let next_step = "ask an operator to restore the control plane, then retry".to_owned();
+refusal(STALE_CONFIGURATION_RULE, Denial { reason: reason.to_owned(), next_step }, self.config.epoch)
+})
+    }
+}
+
+/// The proof that a client may connect, with the identity and the limits of its session.
+pub struct Authorization {
+    client: ConnectingClient,
+    actor: Actor,
+    /// The limits set by the rules that allowed the connection.
+    limits: Box<Limits>,
+    role: Option<String>,
+    is_read_only: bool,
+    accounts: UsageAccounts,
+}
+
+impl Authorization {
+    /// Checks that the client may connect.
+    pub fn connect(
+        inputs: PolicyInputs<'_>,
+        client: ConnectingClient,
+        ledger: Arc<UsageLedger>,
+        now: Timestamp,
+    ) -> Result<Self, Denial> {
+        let usage = ledger.account(&client.principal, now).last_hour(now);
+        let (actor, limits) = client.check_connect(inputs, now, usage)?;
+        let delegated = client.delegated.as_deref();
+        let role = role_of(inputs.database, &actor, delegated)?;
+        let is_read_only =
+            limits.read_only || delegated.is_some_and(|it| it.channel == SessionChannel::Query);
+        let mut accounts =
+            UsageAccounts::new(ledger, delegated.map(|it| Arc::clone(&it.delegation)));
+        accounts.open(&actor, now);
+        Ok(Self { client, actor, limits: Box::new(limits), role, is_read_only, accounts })
+    }
+
+    /// Checks the connection again. Returns true if the principal or its chain has changed. An error ends the session.
+    pub fn renew(&mut self, inputs: PolicyInputs<'_>, now: Timestamp) -> Result<bool, String> {
+        let usage = self.accounts.last_hour(now);
+        let (actor, limits) =
+            self.client.check_connect(inputs, now, usage).map_err(|denial| denial.reason)?;
+        if limits.read_only && !self.is_read_only {
+            return Err("this principal's sessions are now read-only".into());
+        }
+        let role = role_of(inputs.database, &actor, self.client.delegated.as_deref());
+        if role.map_err(|denial| denial.reason)? != self.role {
+            return Err("this principal now uses a different database role".into());
+        }
+        *self.limits = limits;
+        let has_changed = actor != self.actor;
+        if has_changed {
+            self.accounts.open(&actor, now);
+            self.actor = actor;
+        }
+        Ok(has_changed)
+    }
+
+    /// Takes over the tags that the delegation has read in any session, and returns true if some are new. Fails if the
+    /// delegation has ended.
+    pub fn renew_delegation(&mut self, now: Timestamp) -> Result<bool, String> {
+        let Some(known) = &mut self.client.delegated else { return Ok(false) };
+        if now >= known.delegation.expires_at {
+            return Err(match known.delegation.deployment {
+                Some(_) => "the deployment has reached its time limit".into(),
+                None => "the delegation has ended; its person can start a new one".into(),
+            });
+        }
+        let has_read = self.accounts.tags_read(now);
+        let has_more = !has_read.is_subset(&known.has_read);
+        if has_more {
+            Arc::make_mut(known).has_read.extend(has_read);
+        }
+        Ok(has_more)
+    }
+
+    /// Returns true if the principal and its chain are the same under `config`.
+    #[must_use]
+    pub fn has_same_actor(&self, config: &EdgeConfig, now: Timestamp) -> bool {
+        self.client.actor(config, now).is_ok_and(|actor| actor == self.actor)
+    }
+
+    /// Returns the context of a request at `now`.
+    #[must_use]
+    pub fn request_context(&self, now: Timestamp) -> RequestContext {
+        self.client.context(now, self.accounts.last_hour(now))
+    }
+
+    /// Returns everything that deciding a statement needs, other than its facts.
+    #[must_use]
+    pub fn policy_context<'a>(
+        &'a self,
+        inputs: PolicyInputs<'a>,
+        context: &'a RequestContext,
+        label: Option<&'a LabelText>,
+    ) -> PolicyContext<'a> {
+        let session = SessionRules {
+            limits: &self.limits,
+            read_only: self.is_read_only,
+            role: self.role(),
+            label,
+        };
+        PolicyContext {
+            policies: inputs.policies,
+            subject: inputs.subject(&self.actor),
+            context,
+            session,
+        }
+    }
+
+    /// Returns the client, with the tags that its delegation has read.
+    #[must_use]
+    pub fn client(&self) -> &ConnectingClient {
+        &self.client
+    }
+
+    /// Returns the principal and its delegation chain.
+    #[must_use]
+    pub fn actor(&self) -> &Actor {
+        &self.actor
+    }
+
+    /// Returns the deployment that the session belongs to.
+    #[must_use]
+    pub fn deployment(&self) -> Option<&Delegation> {
+        Some(&*self.client.delegated.as_ref()?.delegation).filter(|it| it.deployment.is_some())
+    }
+
+    /// Returns the database role that the session must use, or `None` for the edge's login role.
+    #[must_use]
+    pub fn role(&self) -> Option<&str> {
+        self.role.as_deref()
+    }
+
+    /// Returns true if the session is read-only. The engine must also set this on the server.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    /// Returns the accounts that the session's usage is charged to.
+    #[must_use]
+    pub fn accounts(&self) -> &UsageAccounts {
+        &self.accounts
+    }
+}

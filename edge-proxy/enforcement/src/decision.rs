@@ -1,0 +1,108 @@
+//! The decision on a statement, as an engine hands it to admission.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use writ_audit::record::DecisionKind;
+use writ_audit::{EncodedInputs, EncodedStatement, StatementProfile};
+use writ_model::sqlstate::SqlState;
+use writ_model::{ApprovalId, Decision, StatementFacts, Verdict};
+
+/// A version number for every input to a decision except the SQL: epoch, catalog and name
+/// resolution. Within one session, the same SQL and the same version give the same decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DecisionVersion(pub u64);
+
+/// A column that a statement accesses, as shown to an approver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TouchedColumn {
+    /// The schema's name.
+    pub schema: String,
+    /// The relation's name.
+    pub relation: String,
+    /// The column's name.
+    pub column: String,
+    /// The classification tag. Empty if the column is not sensitive.
+    pub tag: String,
+    /// True if the statement writes the column.
+    pub written: bool,
+}
+
+/// The part of a decision that is the same for every engine.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StatementDecision {
+    /// The exact SQL that was decided.
+    pub text: Box<[u8]>,
+    /// The statement facts from SQL analysis.
+    pub facts: Arc<StatementFacts>,
+    /// Policy's verdict, rules and limits.
+    pub policy: Arc<Decision>,
+    /// The SQLSTATE of a refusal.
+    pub sqlstate: SqlState,
+    /// The part of the audit record that is the same for every execution.
+    pub profile: EncodedStatement,
+    /// The inputs to policy evaluation, or `None` if policy was not evaluated.
+    pub inputs: Option<Arc<EncodedInputs>>,
+    /// The columns to list in an approval request.
+    pub touched: Arc<[TouchedColumn]>,
+    /// True if bind values and literals are omitted from the record, because sensitive columns may
+    /// be involved.
+    pub redact_binds: bool,
+}
+
+/// An engine's own decision type, which wraps a [`StatementDecision`].
+pub trait EngineDecision: Deref<Target = StatementDecision> {
+    /// Returns the statement to send to the server, with its masks applied.
+    fn forwarded_text(&self) -> &[u8];
+    /// Returns true if the client gets masks in place of some values.
+    fn is_masked(&self) -> bool;
+}
+
+impl StatementDecision {
+    /// The ids of the determining rules, comma-separated.
+    #[must_use]
+    pub fn rules(&self) -> String {
+        self.policy.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the details of an error or a notice about this statement.
+    #[must_use]
+    pub fn detail(&self, request: Option<&ApprovalId>) -> String {
+        let (rules, epoch) = (self.rules(), self.policy.epoch);
+        match request {
+            Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
+            None => format!("rule={rules} epoch={epoch}"),
+        }
+    }
+
+    /// Returns true if policy refuses the statement.
+    #[inline]
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(self.policy.verdict, Verdict::Deny(_))
+    }
+
+    /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.
+    pub(crate) fn overridden(&self, rule: &str, verdict: Verdict) -> Option<Self> {
+        let mut policy = Decision { verdict, ..Decision::clone(&self.policy) };
+        policy.rules.push(rule.parse().ok()?);
+        let profile = self.profile.changed(|profile| set_recorded_decision(&policy, profile))?;
+        Some(Self { policy: Arc::new(policy), profile, ..self.clone() })
+    }
+}
+
+/// Writes a decision into a profile whose columns are complete. A statement is recorded as masked only if it
+/// read no sensitive column unmasked.
+pub fn set_recorded_decision(decision: &Decision, profile: &mut StatementProfile) {
+    let mut columns = profile.reads.iter().flat_map(|relation| &relation.columns);
+    let reveals = columns.any(|column| column.tag.is_some() && !column.masked);
+    (profile.decision, profile.reason) = match &decision.verdict {
+        Verdict::Allow if reveals || profile.masked_columns.is_empty() => {
+            (DecisionKind::Allow, String::new())
+        }
+        Verdict::Allow => (DecisionKind::Mask, String::new()),
+        Verdict::Hold(terms) => (DecisionKind::Hold, terms.reason.clone()),
+        Verdict::Deny(denial) => (DecisionKind::Deny, denial.reason.clone()),
+    };
+    profile.rules.clone_from(&decision.rules);
+}

@@ -1,0 +1,47 @@
+//! Enforces decisions on statements, whatever the database engine. The crate is pure, and it has no SQL analyzer and
+//! no wire code.
+//!
+//! An engine turns bytes into a [`StatementDecision`], with the help of [`Authorization`]. [`admit`] turns that into a
+//! [`Permit`], a refusal or a wait. The session's [`Enforcer`] then meters the statement and records its outcome.
+//! `tests/toy_engine/` has a complete example.
+
+mod admission;
+mod approval;
+mod authorization;
+mod decision;
+mod diagnostic;
+mod end_reason;
+pub mod login;
+mod metering;
+mod recording;
+pub mod throttle;
+pub mod usage;
+
+pub use admission::attempt::{abandon, admit, admit_continuation, withhold};
+pub use admission::enforcer::Enforcer;
+pub use admission::engine::{
+    AdmissionEvent, AdmissionKind, Engine, EngineContext, HoldCheck, HoldPlan, SubmissionResult,
+};
+pub use admission::hold::{HeldStatement, RecheckState};
+pub use admission::permit::{Permit, PreparePermit, UsedGrant};
+pub use admission::{Admission, AdmissionOutcome};
+pub use approval::{
+    ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate, ApproverView,
+    ChangeSubmission,
+};
+pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE};
+pub use decision::{
+    DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
+};
+pub use diagnostic::DiagnosticMessage;
+pub use end_reason::EndReason;
+pub use metering::cutoff::CutoffReason;
+pub use metering::meter::{MeterStage, StatementMeter, changes_rows};
+pub use metering::row_limit::{ApprovedLimits, LimitedStatement, RowCheck, RowLimit};
+pub use metering::session_usage::SessionUsage;
+pub use recording::{
+    BindValues, IntentParts, Journal, JournalFull, RunningStatement, StatementRecorder,
+};
+pub use throttle::{RequestKind, StatementThrottle, ThrottleOutcome};
+pub use usage::accounts::UsageAccounts;
+pub use usage::{BudgetBalance, Budgets, LeakBudgetBalance, RemainingBudgets};

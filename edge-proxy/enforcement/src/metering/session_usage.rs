@@ -1,0 +1,239 @@
+//! Counts the rows and bytes that a session has received, for audit records, budgets and cursor
+//! limits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use writ_model::facts::CursorUse;
+use writ_model::{Limits, StatementFacts, Timestamp};
+
+use crate::decision::EngineDecision;
+use crate::metering::meter::{MeterStage, StatementMeter, changes_rows, returns_rows};
+use crate::metering::row_limit::{LimitedStatement, RowCheck, RowLimit};
+use crate::recording::RunningStatement;
+use crate::usage::Budgets;
+
+/// The limits of one cursor or portal, and the rows and bytes fetched from it so far.
+#[derive(Debug, Clone, Default)]
+struct CursorMeter {
+    limits: Limits,
+    rows: u64,
+    bytes: u64,
+    hold: bool,
+}
+
+/// The usage counters of one session.
+#[derive(Debug, Default)]
+pub struct SessionUsage<S> {
+    /// The meter of the running statement, if it has limits.
+    pub meter: Option<Box<StatementMeter<S>>>,
+    /// Cursors and portals with limits.
+    cursors: BTreeMap<Box<[u8]>, CursorMeter>,
+    /// True while the edge's own cancel request is in flight.
+    pub cancelling: bool,
+    /// True if rows are counted because a rule depends on usage over time.
+    pub counting: bool,
+    /// The rows sent to the client while `counting` was true.
+    pub rows_seen: u64,
+    rows_charged: u64,
+    bytes_charged: u64,
+    /// The bytes sent to the client.
+    pub bytes_to_client: u64,
+    /// The part of `bytes_to_client` that is already in earlier statements' records.
+    bytes_mark: u64,
+}
+
+impl<S: Default> SessionUsage<S> {
+    /// Returns true if a metered statement or a cancel request must finish before anything else is
+    /// forwarded.
+    #[inline]
+    pub fn runs_alone(&self) -> bool {
+        self.meter.is_some() || self.cancelling
+    }
+
+    /// Returns true if output must be charged as it is forwarded, because its budget is shared with
+    /// other sessions.
+    #[inline]
+    pub fn charges_running(&self) -> bool {
+        self.meter.as_ref().is_some_and(|meter| !meter.limits.budgets.is_empty())
+    }
+
+    /// Returns the bytes sent to the client since the previous statement ended.
+    #[inline]
+    pub(crate) fn take_bytes(&mut self) -> u64 {
+        let bytes = self.bytes_to_client.saturating_sub(self.bytes_mark);
+        self.bytes_mark = self.bytes_to_client;
+        bytes
+    }
+
+    /// Returns the number of rows forwarded if statement `number` was ended for exceeding a limit.
+    #[inline]
+    pub(crate) fn rows_of_cut(&self, number: u64) -> Option<u64> {
+        let meter = self.meter.as_ref().filter(|meter| meter.number == number)?;
+        (meter.stage != MeterStage::Counting).then_some(meter.rows)
+    }
+
+    /// Stops metering statement `number`, and adds its counts to its cursors.
+    #[inline]
+    pub(crate) fn end_meter(&mut self, number: u64) {
+        if self.meter.as_ref().is_none_or(|meter| meter.number != number) {
+            return;
+        }
+        let Some(meter) = self.meter.take() else { return };
+        for name in &meter.cursors {
+            if let Some(cursor) = self.cursors.get_mut(name) {
+                cursor.rows = cursor.rows.saturating_add(meter.rows);
+                cursor.bytes = cursor.bytes.saturating_add(meter.bytes);
+            }
+        }
+    }
+
+    /// Starts tracking a cursor or portal that has limits. Reopening it without closing it keeps
+    /// its counts, because the edge does not track whether that succeeds.
+    #[inline]
+    pub fn open_cursor(&mut self, name: &[u8], limits: &Limits, hold: bool) {
+        if !limits.counts_rows() {
+            return;
+        }
+        let cursor = self.cursors.entry(name.into()).or_default();
+        cursor.limits.tighten(limits);
+        cursor.hold |= hold;
+    }
+
+    /// Removes the cursors that a completed statement closed.
+    #[inline]
+    pub fn note_cursors(&mut self, facts: &StatementFacts) {
+        if self.cursors.is_empty() || facts.statements > 1 {
+            return;
+        }
+        for cursor in &facts.cursors {
+            match cursor {
+                CursorUse::Close(None) => self.cursors.clear(),
+                CursorUse::Close(Some(name)) => {
+                    self.cursors.remove(name.as_bytes());
+                }
+                CursorUse::Declare { .. } | CursorUse::Fetch(_) => {}
+            }
+        }
+    }
+
+    /// Stops tracking a cursor or portal. Few sessions have any with limits, so the lookup is
+    /// usually skipped.
+    #[inline]
+    pub fn forget_cursor(&mut self, name: &[u8]) {
+        if !self.cursors.is_empty() {
+            self.cursors.remove(name);
+        }
+    }
+
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
+    #[inline]
+    pub fn drop_cursors(&mut self) {
+        if !self.cursors.is_empty() {
+            self.cursors.retain(|_, cursor| cursor.hold);
+        }
+    }
+
+    /// Sets whether any rule reads or limits usage over time.
+    #[inline]
+    pub fn set_counting(&mut self, counting: bool) {
+        if counting && !self.counting {
+            self.bytes_charged = self.bytes_to_client;
+        }
+        self.counting = counting;
+    }
+
+    /// Returns true if a statement has limits that need a meter. `portal` is the cursor that it executes, if any.
+    #[inline]
+    #[must_use]
+    pub fn needs_meter(
+        &self,
+        facts: &StatementFacts,
+        limits: &Limits,
+        portal: Option<&[u8]>,
+    ) -> bool {
+        (limits.counts_rows() && returns_rows(facts))
+            || (limits.rows_affected_max.is_some() && changes_rows(facts))
+            || (!self.cursors.is_empty() && self.cursors_of(facts, portal).next().is_some())
+    }
+
+    fn cursors_of<'a>(
+        &'a self,
+        facts: &'a StatementFacts,
+        portal: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = &'a [u8]> {
+        let fetched = facts.cursors.iter().filter_map(|cursor| match cursor {
+            CursorUse::Fetch(name) => Some(name.as_bytes()),
+            _ => None,
+        });
+        fetched.chain(portal).filter(|name| self.cursors.contains_key(*name))
+    }
+
+    /// Starts metering a statement that is about to be forwarded.
+    pub(crate) fn start_meter(
+        &mut self,
+        run: &RunningStatement<impl EngineDecision>,
+        approved: Option<&Arc<LimitedStatement>>,
+        portal: Option<&[u8]>,
+        accounts: &impl Budgets,
+        now: Timestamp,
+    ) {
+        let facts = &run.decision.facts;
+        let mut limits = run.decision.policy.limits.clone();
+        let check = approved.filter(|_| changes_rows(facts)).map(|it| RowCheck {
+            statement: Arc::clone(it),
+            before: None,
+            is_within: None,
+        });
+        if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
+            limits.rows_max = least(limits.rows_max, Some(template.terms.rows_max));
+            portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
+        }
+        let (mut rows_left, mut bytes_left) = (limits.rows_max, limits.bytes_max);
+        let names: Vec<Box<[u8]>> = self.cursors_of(facts, portal).map(Into::into).collect();
+        for cursor in names.iter().filter_map(|name| self.cursors.get(name)) {
+            limits.tighten(&cursor.limits);
+            let rest = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
+            rows_left = least(rows_left, rest(cursor.limits.rows_max, cursor.rows));
+            bytes_left = least(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
+        }
+        let left = accounts.remaining(&limits.budgets, now);
+        self.meter = Some(Box::new(StatementMeter {
+            number: run.number,
+            stage: MeterStage::Counting,
+            limits,
+            rows_left,
+            bytes_left,
+            left,
+            affected: 0,
+            cursors: names,
+            rows: 0,
+            bytes: 0,
+            engine: S::default(),
+            check,
+        }));
+    }
+
+    /// Charges the rows and bytes sent so far to the budgets, and reloads their balances to include
+    /// other sessions' usage.
+    pub fn charge(&mut self, accounts: &impl Budgets, now: Timestamp) {
+        let rows = self.rows_seen.saturating_sub(self.rows_charged);
+        let bytes = self.bytes_to_client.saturating_sub(self.bytes_charged);
+        (self.rows_charged, self.bytes_charged) = (self.rows_seen, self.bytes_to_client);
+        if self.counting && (rows > 0 || bytes > 0) {
+            // A statement with a budget runs alone, so all of this usage belongs to it.
+            let budgets = self.meter.as_ref().map_or(&[][..], |meter| &meter.limits.budgets);
+            accounts.charge(now, (rows, bytes), budgets);
+        }
+        if let Some(meter) = self.meter.as_mut().filter(|m| !m.limits.budgets.is_empty()) {
+            meter.left = accounts.remaining(&meter.limits.budgets, now);
+        }
+    }
+}
+
+fn least(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        (one, other) => one.or(other),
+    }
+}

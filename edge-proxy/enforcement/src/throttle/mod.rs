@@ -1,0 +1,135 @@
+//! Applies the principal's statement rate limit to a session. A statement is delayed until its
+//! turn, or refused if the delay is too long.
+
+pub mod rate_limit;
+
+use std::sync::Arc;
+
+use writ_model::sqlstate::SqlState;
+use writ_model::{Denial, Timestamp};
+
+use crate::throttle::rate_limit::{DELAY_MAX_US, RateLimitOutcome, TokenBucket};
+
+/// configuration_limit_exceeded.
+const TOO_FAST: SqlState = SqlState("53400");
+
+/// The rate limit state of the message at the front of the client's buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum ThrottleStage {
+    /// The message has not been counted yet.
+    #[default]
+    New,
+    /// The message is delayed.
+    Waits { until: Timestamp, refused: bool, woken: bool },
+    /// The message may proceed.
+    Due,
+    /// The message is refused.
+    Refused,
+}
+
+/// The kinds of request that count. A statement that is prepared and then executed counts once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestKind {
+    /// Runs a statement from its text.
+    Query,
+    /// Prepares a statement.
+    Prepare,
+    /// Runs a prepared statement.
+    Execute,
+}
+
+/// The effect of the rate limit on a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ThrottleOutcome {
+    /// The request may go on.
+    Proceed,
+    /// The request waits, and its timer is already set.
+    Wait,
+    /// The request waits. Call [`StatementThrottle::on_wake`] at this time.
+    Wake {
+        /// The time of the request's turn.
+        at: Timestamp,
+        /// True if the request will then be refused.
+        refused: bool,
+    },
+    /// The request is refused.
+    Refuse(SqlState, Denial),
+}
+
+/// A session's rate limit state. `rate` is `None` if there is no limit.
+#[derive(Debug, Default)]
+pub struct StatementThrottle {
+    rate: Option<Arc<TokenBucket>>,
+    front: ThrottleStage,
+    /// The number of statements counted when they were prepared, whose execution is not counted again.
+    parsed: u32,
+}
+
+impl StatementThrottle {
+    /// Counts the session's statements in `rate`, which it shares with its principal's other sessions.
+    pub fn set_rate(&mut self, rate: Option<Arc<TokenBucket>>) {
+        self.rate = rate;
+    }
+
+    /// Returns true if the session has a rate limit.
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.rate.is_some()
+    }
+
+    /// Reports that the time of [`ThrottleOutcome::Wake`] has come.
+    pub fn on_wake(&mut self) {
+        if let ThrottleStage::Waits { woken, .. } = &mut self.front {
+            *woken = true;
+        }
+    }
+
+    /// Applies the limit to the client's next request. Repeated calls count it once, until [`Self::end_request`].
+    pub fn check(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleOutcome {
+        if self.front == ThrottleStage::New {
+            self.front = self.take_turn(kind, now);
+        }
+        if let ThrottleStage::Waits { until, refused, ref mut woken } = self.front {
+            if now < until {
+                return match std::mem::take(woken) {
+                    true => ThrottleOutcome::Wake { at: until, refused },
+                    false => ThrottleOutcome::Wait,
+                };
+            }
+            self.front = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
+        }
+        if self.front == ThrottleStage::Due {
+            return ThrottleOutcome::Proceed;
+        }
+        let rate = self.rate.as_ref().map_or(0, |rate| rate.per_second());
+        let reason = format!(
+            "rate limit exceeded: this principal may run {rate} statements a second on this edge, and the backlog is over {} s",
+            DELAY_MAX_US / 1_000_000
+        );
+        let next_step = "send fewer statements at once, or ask the edge's operator to raise statements_per_second";
+        ThrottleOutcome::Refuse(TOO_FAST, Denial { reason, next_step: next_step.to_owned() })
+    }
+
+    /// Resets the state after the front message is consumed.
+    pub fn end_request(&mut self) {
+        self.front = ThrottleStage::New;
+    }
+
+    fn take_turn(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleStage {
+        let Some(rate) = &self.rate else { return ThrottleStage::Due };
+        if kind == RequestKind::Execute && self.parsed > 0 {
+            self.parsed -= 1;
+            return ThrottleStage::Due;
+        }
+        let waits = |until, refused| ThrottleStage::Waits { until, refused, woken: true };
+        let turn = rate.take(now);
+        if kind == RequestKind::Prepare && turn != RateLimitOutcome::TooLate {
+            self.parsed = self.parsed.saturating_add(1);
+        }
+        match turn {
+            RateLimitOutcome::Now => ThrottleStage::Due,
+            RateLimitOutcome::At(until) => waits(until, false),
+            RateLimitOutcome::TooLate => waits(Timestamp(now.0.saturating_add(DELAY_MAX_US)), true),
+        }
+    }
+}

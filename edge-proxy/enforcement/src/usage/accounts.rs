@@ -1,0 +1,151 @@
+//! Checks and charges the budgets of every principal in a delegation chain, and those of the delegation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_model::delegation::DelegationMeter;
+use writ_model::{
+    Actor, Budget, Delegation, Limits, PrincipalId, StatementFacts, StatementKind, Tag, Timestamp,
+    Usage,
+};
+
+use crate::usage::ledger::{BITS_PER_HOUR_MAX, UsageAccount, UsageLedger};
+use crate::usage::{BudgetBalance, Budgets, LeakBudgetBalance, RemainingBudgets};
+
+/// The accounts that one session's usage is charged to.
+pub struct UsageAccounts {
+    ledger: Arc<UsageLedger>,
+    /// The accounts of the principal and of everyone it acts for.
+    accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
+    /// The agent's delegation. A deployment has no budget, so it does not count.
+    delegation: Option<Arc<Delegation>>,
+}
+
+impl UsageAccounts {
+    pub(crate) fn new(ledger: Arc<UsageLedger>, delegation: Option<Arc<Delegation>>) -> Self {
+        Self {
+            ledger,
+            accounts: Box::default(),
+            delegation: delegation.filter(|it| it.deployment.is_none()),
+        }
+    }
+
+    pub(crate) fn open(&mut self, actor: &Actor, now: Timestamp) {
+        let all = std::iter::once(&actor.principal).chain(&actor.chain);
+        self.accounts = all.map(|it| (it.id.clone(), self.ledger.account(&it.id, now))).collect();
+    }
+
+    /// Returns the connected principal's usage in the last hour.
+    pub(crate) fn last_hour(&self, now: Timestamp) -> Usage {
+        self.accounts.first().map(|(_, account)| account.last_hour(now)).unwrap_or_default()
+    }
+
+    fn account(&self, principal: &PrincipalId) -> Option<&UsageAccount> {
+        self.accounts.iter().find(|(id, _)| id == principal).map(|(_, account)| &**account)
+    }
+
+    /// Returns the delegation and the agent's account, which holds its counters.
+    #[inline]
+    fn delegation(&self) -> Option<(&Delegation, &UsageAccount)> {
+        Some((self.delegation.as_ref()?, &self.accounts.first()?.1))
+    }
+
+    /// Returns the tags that the delegation has read so far, in any session.
+    #[must_use]
+    pub fn tags_read(&self, now: Timestamp) -> BTreeSet<Tag> {
+        self.delegation()
+            .map(|(it, account)| account.of_delegation(&it.id, now).has_read)
+            .unwrap_or_default()
+    }
+
+    /// Remembers that the delegation reads these tags. Call this before any of the values reaches the agent.
+    pub fn remember_tags<'t>(&self, tags: impl IntoIterator<Item = &'t Tag>, now: Timestamp) {
+        let Some((delegation, account)) = self.delegation() else { return };
+        let is_new = |tag: &&Tag| {
+            account.try_charge((&delegation.id, DelegationMeter::Read(tag)), (1, 1), now)
+        };
+        if tags.into_iter().filter(is_new).count() > 0 {
+            self.ledger.share_now();
+        }
+    }
+}
+
+impl Budgets for UsageAccounts {
+    fn remaining(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
+        let mut left = RemainingBudgets::default();
+        for (position, budget) in budgets.iter().enumerate() {
+            let known = self.account(&budget.principal);
+            let used = known.map(|account| account.of_budget(budget, now)).unwrap_or_default();
+            let rest = |max: Option<u64>, used: u64, before: Option<BudgetBalance>| {
+                let own = max.map(|max| BudgetBalance { left: max.saturating_sub(used), position });
+                own.into_iter().chain(before).min_by_key(|rest| rest.left)
+            };
+            left.rows = rest(budget.rows_max, used.rows, left.rows);
+            left.bytes = rest(budget.bytes_max, used.bytes, left.bytes);
+        }
+        left
+    }
+
+    fn charge(&self, now: Timestamp, (rows, bytes): (u64, u64), budgets: &[Budget]) {
+        for (_, account) in &self.accounts {
+            account.charge(now, rows, bytes);
+        }
+        for budget in budgets {
+            if let Some(account) = self.account(&budget.principal) {
+                account.charge_budget(budget, now, rows, bytes);
+            }
+        }
+    }
+
+    fn bits_left(&self, limits: &Limits, now: Timestamp) -> Option<LeakBudgetBalance> {
+        let of_account = |(id, account): &(PrincipalId, Arc<UsageAccount>)| {
+            let configured = limits.bits.iter().find(|limit| limit.principal == *id);
+            let max = configured.map_or(BITS_PER_HOUR_MAX, |limit| limit.bits_max);
+            LeakBudgetBalance {
+                principal: id.clone(),
+                max,
+                left: max.saturating_sub(account.bits(now)),
+            }
+        };
+        self.accounts.iter().map(of_account).min_by_key(|bits| bits.left)
+    }
+
+    fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
+        self.delegation().and_then(|(delegation, account)| {
+            let used = account.of_delegation(&delegation.id, now).used;
+            let (cost, left) = (statement_cost(facts), delegation.budget.minus(used));
+            // An error can carry data, so even a write needs some of the bytes.
+            [(cost > left.statements, "statements"), (cost > 0 && left.bytes == 0, "bytes")]
+                .into_iter()
+                .find_map(|(is_used_up, name)| is_used_up.then_some(name))
+        })
+    }
+
+    fn charge_changed(&self, rows: u64, now: Timestamp) -> bool {
+        self.delegation().filter(|_| rows > 0).is_none_or(|(delegation, account)| {
+            let meter = (&delegation.id, DelegationMeter::RowsChanged);
+            account.try_charge(meter, (rows, delegation.budget.rows_changed), now)
+        })
+    }
+
+    #[inline]
+    fn charge_statement(&self, facts: &StatementFacts, now: Timestamp) {
+        if let Some((delegation, account)) = self.delegation() {
+            account.try_charge(
+                (&delegation.id, DelegationMeter::Statements),
+                (statement_cost(facts), u64::MAX),
+                now,
+            );
+        }
+    }
+
+    fn charge_bits(&self, now: Timestamp, bits: u64) {
+        self.accounts.iter().for_each(|(_, account)| account.charge_bits(now, bits));
+    }
+}
+
+/// Returns the number of statements that a query costs. Ending a transaction is always possible.
+fn statement_cost(facts: &StatementFacts) -> u64 {
+    let is_free = facts.kinds.iter().all(|kind| *kind == StatementKind::Transaction);
+    if is_free { 0 } else { u64::from(facts.statements.max(1)) }
+}

@@ -1,0 +1,175 @@
+//! A complete engine for a language of three statements: `get N` returns N rows, `put N` changes N rows, and `wipe N`
+//! deletes the table's N rows.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use writ_audit::record::{DecisionKind, TextValue};
+use writ_audit::{ProtocolKind, StatementProfile};
+use writ_enforcement::*;
+use writ_model::approval::impact::{DryRunResult, Impact};
+use writ_model::facts::WriteExtent;
+use writ_model::{
+    BasisDigest, JointDigest, RelationUse, StatementFacts, StatementKind, Timestamp, sqlstate,
+};
+
+pub(crate) struct ToyDecision(StatementDecision);
+
+impl Deref for ToyDecision {
+    type Target = StatementDecision;
+    fn deref(&self) -> &StatementDecision {
+        &self.0
+    }
+}
+
+impl EngineDecision for ToyDecision {
+    fn forwarded_text(&self) -> &[u8] {
+        &self.text
+    }
+    fn is_masked(&self) -> bool {
+        false
+    }
+}
+
+pub(crate) struct ToySession<'a, J> {
+    pub(crate) inputs: PolicyInputs<'a>,
+    pub(crate) authorization: Authorization,
+    pub(crate) enforcer: Enforcer<ToyDecision, ()>,
+    pub(crate) journal: J,
+    pub(crate) events: Vec<AdmissionEvent>,
+    pub(crate) now: Timestamp,
+}
+
+impl<J: Journal> ToySession<'_, J> {
+    /// Returns the number of rows or the error, or `None` while the statement waits.
+    pub(crate) fn step(&mut self, text: &str) -> Option<Result<u64, String>> {
+        let (inputs, now) = (self.inputs, self.now);
+        let renewed = self.authorization.renew_delegation(now);
+        if let Err(reason) = renewed.and(self.authorization.renew(inputs, now)) {
+            return Some(Err(reason));
+        }
+        let (verb, rows) = text.split_once(' ').expect("two words");
+        let decision = Arc::new(self.decide(verb, text));
+        let run = match admit(self, &decision) {
+            AdmissionOutcome::Wait => return None,
+            AdmissionOutcome::Refuse(run) => run,
+            AdmissionOutcome::Go(permit, mut run) => {
+                run.rows = rows.parse().expect("a number");
+                run.refusal = self.execute(permit, &run).map(|it| it.message(&decision).into());
+                run
+            }
+        };
+        self.enforcer.finish(&run, false, self.authorization.accounts(), &mut self.journal, now);
+        Some(run.refusal.map_or(Ok(run.rows), |error| Err(error.message)))
+    }
+
+    fn decide(&self, verb: &str, text: &str) -> ToyDecision {
+        let (schema, name, columns) = ("toy".into(), "items".into(), ["value".into()].into());
+        let table = RelationUse { oid: 20_000, schema, name, columns, through_view: false };
+        let mut facts = StatementFacts::select(table);
+        if verb != "get" {
+            (facts.kinds, facts.writes) = ([StatementKind::Update].into(), facts.reads.clone());
+        }
+        if verb == "wipe" {
+            facts.extent = WriteExtent::default();
+        }
+        let context = self.authorization.request_context(self.now);
+        let rules = self.authorization.policy_context(self.inputs, &context, None);
+        let policy = rules.decide(&facts, &[], "");
+        let mut profile = StatementProfile {
+            text: TextValue::Clear(text.into()),
+            kinds: facts.kinds.iter().copied().collect(),
+            reads: vec![],
+            writes: vec![],
+            functions: vec![],
+            opaque: vec![],
+            decision: DecisionKind::Deny,
+            rules: vec![],
+            reason: String::new(),
+            epoch: policy.epoch,
+            masked_columns: vec![],
+            rewritten: false,
+        };
+        set_recorded_decision(&policy, &mut profile);
+        ToyDecision(StatementDecision {
+            text: text.as_bytes().into(),
+            facts: facts.into(),
+            policy: policy.into(),
+            sqlstate: sqlstate::REFUSED,
+            profile: (&profile).into(),
+            inputs: None,
+            touched: [].into(),
+            redact_binds: false,
+        })
+    }
+
+    fn execute(&mut self, _: Permit, run: &RunningStatement<ToyDecision>) -> Option<CutoffReason> {
+        let (budgets, facts) = (self.authorization.accounts(), &run.decision.facts);
+        self.enforcer.start_meter(run, None, budgets, self.now);
+        let usage = &mut self.enforcer.usage;
+        usage.set_counting(true);
+        let meter = usage.meter.as_mut()?;
+        if changes_rows(facts) {
+            return meter.on_changed(facts, (run.rows, 0), false, budgets, self.now);
+        }
+        (0..run.rows).find_map(|_| {
+            let excess = meter.on_row(1);
+            usage.rows_seen += u64::from(excess.is_none());
+            excess
+        })
+    }
+}
+
+impl<J: Journal> Engine for ToySession<'_, J> {
+    type Decision = ToyDecision;
+    type Values = std::convert::Infallible;
+    type MeterState = ();
+
+    fn context(&mut self) -> EngineContext<'_, Self, impl Budgets> {
+        EngineContext {
+            enforcer: &mut self.enforcer,
+            budgets: self.authorization.accounts(),
+            journal: &mut self.journal,
+            now: self.now,
+            version: DecisionVersion(self.inputs.config.epoch.0),
+            role: "",
+            search_path: &[],
+            protocol: ProtocolKind::Simple,
+            values: None,
+        }
+    }
+    fn emit(&mut self, event: AdmissionEvent) {
+        self.events.push(event);
+    }
+    fn check_leak_budget(&self, _: &ToyDecision) -> Option<DiagnosticMessage> {
+        None
+    }
+    fn submitted_change(&mut self, _: &Arc<ToyDecision>) -> Option<SubmissionResult<ToyDecision>> {
+        None
+    }
+    fn can_hold(&mut self, _: &ToyDecision) -> HoldCheck {
+        HoldCheck::Hold
+    }
+    fn plan_hold(&mut self, decision: &ToyDecision, _: bool) -> HoldPlan {
+        let statement = String::from_utf8_lossy(&decision.text).into_owned();
+        let shown = ApproverView { statement, values: String::new() };
+        HoldPlan { purpose: ApprovalPurpose::Waits, shown, expires: None }
+    }
+    fn basis(&self, decision: &ToyDecision) -> BasisDigest {
+        BasisDigest([decision.policy.epoch.0.to_le_bytes()[0]; 32])
+    }
+    fn dry_run(&mut self, _: &ToyDecision, _: JointDigest, _: bool) -> Option<DryRunResult> {
+        Some(DryRunResult::not_measured("this engine has no transactions"))
+    }
+    fn recheck(
+        &mut self,
+        _: &mut HeldStatement<ToyDecision>,
+        _: &ToyDecision,
+    ) -> Option<Result<(), String>> {
+        Some(Ok(()))
+    }
+    fn impact(&self, _: &ToyDecision) -> Option<Impact> {
+        None
+    }
+    fn on_admitted(&mut self, _: &ToyDecision, _: AdmissionKind) {}
+}

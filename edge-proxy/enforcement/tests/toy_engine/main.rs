@@ -1,0 +1,242 @@
+//! Shows that an engine with no PostgreSQL code gets holds, budgets, delegation limits and records from this crate.
+
+#![allow(clippy::expect_used, clippy::indexing_slicing, clippy::panic)] // a test
+
+mod engine;
+
+use std::sync::Arc;
+
+use engine::ToySession;
+use writ_audit::{IntentRef, OutcomeRef, SessionProfile};
+use writ_enforcement::usage::ledger::UsageLedger;
+use writ_enforcement::{
+    AdmissionEvent, ApprovalUpdate, Authorization, ConnectingClient, Enforcer, Journal,
+    JournalFull, PolicyInputs,
+};
+use writ_model::config::{Database, EdgeConfig, PolicyFile};
+use writ_model::delegation::DelegationAmounts;
+use writ_model::{
+    DelegatedContext, Delegation, DurationMs, Epoch, PrincipalId, SessionChannel, Timestamp,
+};
+use writ_policy::Policies;
+use writ_testkit::config::{principal, shop};
+
+const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
+const POLICY: &str = r#"
+@id("site.rows") @rows_per_hour("100") permit (principal, action == Action::"Read", resource);
+@id("site.agents") permit (principal is Agent, action == Action::"Write", resource);"#;
+
+/// One line for each record.
+#[derive(Default)]
+struct Records {
+    lines: Vec<String>,
+    is_full: bool,
+}
+
+impl Journal for Records {
+    fn intent(&mut self, _: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+        if self.is_full {
+            return Err(JournalFull);
+        }
+        let approval = intent.approval.map_or("-", |it| it.as_str());
+        self.lines.push(format!("{} {} {approval}", intent.decided, intent.effect.as_str()));
+        Ok(self.lines.len() as u64)
+    }
+    fn outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {
+        self.lines.push(format!("{} {}", outcome.sqlstate.unwrap_or("ok"), outcome.rows));
+    }
+}
+
+/// An edge with the default policy pack.
+struct Edge {
+    config: EdgeConfig,
+    policies: Policies,
+    database: Database,
+    ledger: Arc<UsageLedger>,
+}
+
+impl Edge {
+    fn new(epoch: u64) -> Self {
+        let principals =
+            [principal("user:dana", &["developers"], None), principal("agent:copilot", &[], None)];
+        let principals = principals.into_iter().map(|it| (it.id.clone(), it)).collect();
+        let files = writ_policy::with_default_pack(&[PolicyFile {
+            name: "site.cedar".into(),
+            text: POLICY.into(),
+        }]);
+        Self {
+            config: EdgeConfig { epoch: Epoch(epoch), principals, ..EdgeConfig::default() },
+            policies: Policies::compile(&files).expect("valid"),
+            database: shop(),
+            ledger: Arc::default(),
+        }
+    }
+
+    /// Connects as a developer, or as their agent with this budget.
+    fn connect(&self, budget: Option<DelegationAmounts>) -> ToySession<'_, Records> {
+        let person: PrincipalId = "user:dana".parse().expect("an id");
+        let delegated = budget.map(|budget| {
+            let delegation = Delegation {
+                id: "dlg-1".parse().expect("an id"),
+                person: person.clone(),
+                purpose: "a test".into(),
+                budget,
+                expires_at: NOW.plus(DurationMs(1_000)),
+                deployment: None,
+            };
+            Arc::new(DelegatedContext {
+                delegation: delegation.into(),
+                channel: SessionChannel::default(),
+                has_read: [].into(),
+            })
+        });
+        let principal =
+            if delegated.is_some() { "agent:copilot".parse().expect("an id") } else { person };
+        let profile = SessionProfile {
+            session: "s".parse().expect("an id"),
+            principal: principal.clone(),
+            on_behalf_of: vec![],
+            client_address: String::new(),
+            application_name: String::new(),
+            database: self.database.name.clone(),
+            environment: self.database.environment.clone(),
+            database_role: String::new(),
+            delegation: None,
+        };
+        let client = ConnectingClient {
+            principal,
+            address: None,
+            application_name: String::new(),
+            authentication: None,
+            delegated,
+        };
+        let inputs = PolicyInputs {
+            config: &self.config,
+            policies: &self.policies,
+            database: &self.database,
+        };
+        let authorization = Authorization::connect(inputs, client, Arc::clone(&self.ledger), NOW)
+            .expect("may connect");
+        ToySession {
+            inputs,
+            authorization,
+            enforcer: Enforcer::new(profile, None),
+            journal: Records::default(),
+            events: vec![],
+            now: NOW,
+        }
+    }
+}
+
+impl ToySession<'_, Records> {
+    /// Answers the last event as a shell would whose approvers agree to everything.
+    fn answer(&mut self) {
+        let (id, admission) = ("apr-1".parse().expect("an id"), &mut self.enforcer.admission);
+        match self.events.pop() {
+            Some(AdmissionEvent::RequestApproval(request)) => {
+                admission.on_approval(
+                    request.number,
+                    ApprovalUpdate::Pending { id, expires: DurationMs(1) },
+                );
+                admission.on_approval(request.number, ApprovalUpdate::Granted);
+            }
+            Some(AdmissionEvent::UseGrant { number, .. }) => {
+                drop(admission.on_approval(number, ApprovalUpdate::Used))
+            }
+            Some(AdmissionEvent::Sync(seq)) => self.enforcer.recorder.on_durable(seq),
+            other => panic!("the session waits after {other:?}"),
+        }
+    }
+
+    fn run(&mut self, text: &str) -> Result<u64, String> {
+        loop {
+            match self.step(text) {
+                Some(result) => return result,
+                None => self.answer(),
+            }
+        }
+    }
+
+    #[track_caller]
+    fn assert_fails(&mut self, text: &str, reason: &str) {
+        let result = self.run(text);
+        assert!(result.as_ref().is_err_and(|it| it.contains(reason)), "{result:?}");
+    }
+}
+
+#[test]
+fn held_statement_waits_for_votes_then_its_grant_then_a_durable_record() {
+    let edge = Edge::new(1);
+    let mut session = edge.connect(None);
+    for records in [0, 0, 1] {
+        assert_eq!((session.step("wipe 7"), session.step("wipe 7")), (None, None));
+        assert_eq!(session.journal.lines.len(), records);
+        session.answer();
+    }
+    assert_eq!(session.step("wipe 7"), Some(Ok(7)));
+    assert_eq!(session.journal.lines, ["hold forwarded apr-1", "ok 7"]);
+
+    assert_eq!(session.step("wipe 7"), None, "a grant is used once");
+    session.enforcer.admission.on_approval(2, ApprovalUpdate::Ended("denied".into()));
+    session.assert_fails("wipe 7", "not approved: denied");
+    assert_eq!(session.journal.lines[2..], ["hold withheld -", "57014 0"]);
+}
+
+#[test]
+fn grant_is_void_after_its_basis_or_its_statement_changes() {
+    let (edge, changed) = (Edge::new(1), Edge::new(2));
+    for (config, text, is_used) in [
+        (&edge.config, "wipe 7", true),
+        (&changed.config, "wipe 7", false),
+        (&edge.config, "wipe 8", false),
+    ] {
+        let mut session = edge.connect(None);
+        session.step("wipe 7");
+        session.answer();
+        session.inputs.config = config;
+        assert_eq!(session.step(text), None);
+        assert_eq!(
+            session.events.iter().any(|it| matches!(it, AdmissionEvent::UseGrant { .. })),
+            is_used
+        );
+    }
+}
+
+#[test]
+fn sessions_of_one_principal_share_a_row_budget() {
+    let edge = Edge::new(1);
+    assert_eq!(edge.connect(None).run("get 60"), Ok(60));
+    let mut session = edge.connect(None);
+    session.assert_fails("get 60", "budget of rows");
+    session.assert_fails("get 1", "budget of rows");
+    assert_eq!(
+        session.journal.lines,
+        ["allow forwarded -", "54000 40", "deny withheld -", "54000 0"]
+    );
+}
+
+#[test]
+fn delegation_limits_changed_rows_statements_and_time() {
+    let edge = Edge::new(1);
+    let mut agent = edge.connect(Some(DelegationAmounts {
+        statements: 3,
+        rows: 50,
+        bytes: 1_000,
+        rows_changed: 5,
+    }));
+    assert_eq!(agent.run("put 4"), Ok(4));
+    agent.assert_fails("put 2", "more rows than the delegation's budget");
+    assert_eq!(agent.run("get 1"), Ok(1));
+    agent.assert_fails("get 1", "budget of statements");
+    agent.now = NOW.plus(DurationMs(1_000));
+    agent.assert_fails("get 1", "the delegation has ended");
+}
+
+#[test]
+fn statement_that_cannot_be_recorded_is_refused() {
+    let edge = Edge::new(1);
+    let mut session = edge.connect(None);
+    session.journal.is_full = true;
+    session.assert_fails("get 1", "cannot be recorded");
+    assert!(session.journal.lines.is_empty());
+}

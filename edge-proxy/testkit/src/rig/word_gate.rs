@@ -1,0 +1,463 @@
+//! A gate that decides by a statement's first word.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use writ_audit::record::{DecisionKind, TextValue};
+use writ_audit::{EncodedStatement, StatementProfile};
+use writ_edge_postgres::Gate;
+use writ_edge_postgres::approval_support::{ApprovalSupport, parse_row_counts};
+use writ_edge_postgres::gate::{
+    CatalogFreshness, CatalogView, DdlWatch, LazyAsciiSql, LocalCatalogResult, PostgresDecision,
+    RetainedColumn, SessionNames,
+};
+use writ_edge_postgres::message_redaction::RedactionRules;
+use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_postgres::screen::{ScreeningRules, ValueDetector};
+use writ_enforcement::{
+    ApprovedTemplate, BudgetBalance, Budgets, DecisionVersion, LeakBudgetBalance, RemainingBudgets,
+    StatementDecision, TouchedColumn,
+};
+use writ_model::approval::impact::{Impact, RowCounts};
+use writ_model::approval::template::Template;
+use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{
+    BasisDigest, Budget, Catalog, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits,
+    OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
+};
+use writ_sql::{DryRunObstacle, StatementHints};
+
+use crate::rig::frames::TYPE_WITH_CODE;
+
+/// A gate that decides by a statement's first word, such as `deny`, `hold`, `mask`, `strict` or
+/// `set`. Unknown words are allowed.
+pub struct WordGate {
+    pub epoch: u64,
+    pub names: Arc<SessionNames>,
+    pub stamp: u64,
+    pub limits: Limits,
+    pub left: RemainingBudgets,
+    pub charged: std::cell::RefCell<Vec<(u64, u64)>>,
+    /// The budget for information leaked by rolled-back writes, in bits. `bits` is the amount used.
+    pub bits_max: Option<u64>,
+    pub bits: std::cell::Cell<u64>,
+    pub detect: Secrets,
+    /// Refuses every statement without an epoch change, as a change of the catalog or the time can.
+    pub refuses_all: bool,
+    /// The basis of every decision. If `None`, the basis depends on the epoch.
+    pub basis: Option<BasisDigest>,
+    /// The statements that take locks before an approved statement runs.
+    pub locks: Option<Vec<String>>,
+    pub hidden_in_messages: Option<Arc<RedactionRules>>,
+    /// The pre-approved changes.
+    pub approved: Vec<Arc<ApprovedChange>>,
+    /// The digests of the objects that every statement's names resolve to.
+    pub footing: DependencyDigests,
+    pub watched: Watched,
+}
+
+/// The gate's simulated state for concurrent DDL and masking.
+pub struct Watched {
+    pub definitions: CatalogFreshness,
+    pub hides: bool,
+    pub look_takes: writ_model::DurationMs,
+    /// True if row descriptions refer to masked columns.
+    pub described: bool,
+    /// The dependency digests that apply after the next catalog read.
+    pub footing: Option<DependencyDigests>,
+    /// The columns that statements use.
+    pub touched: Arc<[TouchedColumn]>,
+    /// The ID of the deciding rule.
+    pub rule: &'static str,
+}
+
+/// Adds the settings that a statement sets or reads to `facts`.
+fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
+    if word == "SET" {
+        facts.kinds = [StatementKind::Set].into();
+        facts.settings.extend(shown.split(' ').nth(1).map(str::to_owned));
+    }
+    if shown.contains("current_setting") {
+        facts.functions.insert("pg_catalog.current_setting".to_owned());
+    }
+}
+
+/// Adds the row effects that `word` stands for to `facts`.
+fn note_rows(word: &str, facts: &mut StatementFacts) {
+    if word.starts_with("keep") {
+        facts.rows.copies = ValueRetention::Kept;
+        facts.kinds = [StatementKind::Insert].into();
+    }
+    facts.rows.upserts |= word == "offer";
+    if word.starts_with("two") {
+        facts.statements = 2;
+    }
+    if word.starts_with("late") {
+        facts.functions.insert("public.late".to_owned());
+    }
+    if word == "end" || word.starts_with("keep") || word.starts_with("read") {
+        facts.reads.insert(RelationUse {
+            oid: if word == "end" { 1 } else { 20_000 },
+            schema: "public".into(),
+            name: "t".into(),
+            columns: [].into(),
+            through_view: false,
+        });
+    }
+}
+
+impl Default for WordGate {
+    fn default() -> Self {
+        Self {
+            epoch: 1,
+            names: Arc::default(),
+            stamp: 1,
+            limits: Limits::default(),
+            left: RemainingBudgets::default(),
+            charged: std::cell::RefCell::default(),
+            bits_max: None,
+            bits: std::cell::Cell::default(),
+            detect: Secrets::default(),
+            refuses_all: false,
+            basis: None,
+            locks: None,
+            hidden_in_messages: None,
+            approved: vec![],
+            footing: DependencyDigests::default(),
+            watched: Watched {
+                definitions: CatalogFreshness::Known,
+                hides: false,
+                look_takes: writ_model::DurationMs(0),
+                described: false,
+                footing: None,
+                touched: Arc::from([]),
+                rule: "word",
+            },
+        }
+    }
+}
+
+pub fn verdict(word: &str) -> Verdict {
+    match word {
+        "deny" | "CALL" | "REVOKE" => {
+            Verdict::Deny(Denial { reason: "no".into(), next_step: "ask".into() })
+        }
+        "hold" | "latehold" | "DROP" => Verdict::Hold(HoldTerms {
+            approvers: vec!["dba".parse().expect("group")],
+            quorum: 1,
+            step_up: false,
+            confirm: false,
+            expires: DurationMs(300_000),
+            reason: "it deletes everything".into(),
+            ..HoldTerms::default()
+        }),
+        _ => Verdict::Allow,
+    }
+}
+
+pub fn profile(text: &str, epoch: u64) -> EncodedStatement {
+    EncodedStatement::from(&StatementProfile {
+        text: TextValue::Clear(text.into()),
+        kinds: vec![],
+        reads: vec![],
+        writes: vec![],
+        functions: vec![],
+        opaque: vec![],
+        decision: DecisionKind::Allow,
+        rules: vec![],
+        reason: String::new(),
+        epoch: Epoch(epoch),
+        masked_columns: vec![],
+        rewritten: false,
+    })
+}
+
+/// A detector that finds the string `SECRETS`.
+#[derive(Default)]
+pub struct Secrets(Vec<Tag>);
+
+impl ValueDetector for Secrets {
+    fn tags(&self) -> &[Tag] {
+        &self.0
+    }
+
+    fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>)) {
+        const WORD: &[u8] = b"SECRETS";
+        let mut at = 0;
+        while let Some(rest) = text.get(at..).filter(|rest| rest.len() >= WORD.len()) {
+            if rest.starts_with(WORD) {
+                each(0, at..at + WORD.len());
+            }
+            at += 1;
+        }
+    }
+}
+
+/// From this epoch on, the text `unknown …` is allowed.
+pub const EPOCH_OF_THE_UNKNOWN: u64 = 77;
+
+impl WordGate {
+    fn facts(&self, shown: &str, word: &str) -> StatementFacts {
+        let mut facts = StatementFacts {
+            extent: writ_model::facts::WriteExtent::Bounded,
+            statements: 1,
+            ..StatementFacts::default()
+        };
+        facts.kinds.extend(match word {
+            "update" | "remask" | "remake" | "guess" | "UPDATE" => Some(StatementKind::Update),
+            "CREATE" => Some(StatementKind::Create),
+            "DROP" => Some(StatementKind::Drop),
+            "ALTER" => Some(StatementKind::Alter),
+            "deallocate" => Some(StatementKind::Prepare),
+            "copyin" => Some(StatementKind::CopyIn),
+            "begin" | "commit" | "savepoint" => Some(StatementKind::Transaction),
+            "characteristics" => Some(StatementKind::Set),
+            "explainmask" => Some(StatementKind::Explain),
+            "lock" => Some(StatementKind::Lock),
+            "declare" | "fetch" | "close" => Some(StatementKind::Cursor),
+            _ => Some(StatementKind::Select),
+        });
+        let last = shown.split(' ').next_back().unwrap_or_default().to_owned();
+        facts.cursors.extend(match word {
+            "declare" => Some(CursorUse::Declare { name: last, hold: false }),
+            "fetch" => Some(CursorUse::Fetch(last)),
+            "close" => Some(CursorUse::Close(Some(last))),
+            _ => None,
+        });
+        // `prepare NAME WORD` is decided by its first word, and what it prepares by its last.
+        let name = shown.split(' ').nth(1).unwrap_or_default().to_owned();
+        match word {
+            "prepare" => facts.prepares.extend([name]),
+            "execute" => facts.executes.extend([name]),
+            "deallocate" => {
+                facts.deallocates.insert((name != "all").then_some(name));
+            }
+            _ => {}
+        }
+        // What somebody makes later.
+        if word == "unknown" && self.epoch < EPOCH_OF_THE_UNKNOWN {
+            facts.opaque.insert(OpaqueReason::UnknownRelation("later".into()));
+        }
+        if matches!(word, "set" | "encode") {
+            facts.session.insert(SessionEffect::Names);
+        }
+        if matches!(word, "define" | "CREATE" | "ALTER") {
+            facts.session.insert(SessionEffect::Definitions);
+        }
+        if matches!(word, "commit" | "rollback") {
+            facts.session.insert(SessionEffect::TransactionEnd);
+        }
+        if word == "rollback" {
+            facts.session.insert(SessionEffect::Undo);
+        }
+        if matches!(word, "end" | "remake" | "uncover") {
+            facts.session.insert(SessionEffect::TransactionEnd);
+            facts.statements = 2;
+        }
+        // `CREATE TABLE b …`
+        if word == "CREATE" {
+            facts.defines.extend(shown.split(' ').nth(2).map(str::to_owned));
+        }
+        note_settings(word, shown, &mut facts);
+        note_rows(word, &mut facts);
+        facts
+    }
+
+    fn decision(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<PostgresDecision> {
+        let shown = String::from_utf8_lossy(text).into_owned();
+        let word = shown.split(' ').next().unwrap_or_default().to_owned();
+        let facts = self.facts(&shown, &word);
+        if !facts.opaque.is_empty() {
+            verdict = self::verdict("deny");
+        }
+        Arc::new(PostgresDecision {
+            masking: writ_edge_postgres::gate::MaskingEffect::default(),
+            rewritten: word
+                .ends_with("mask")
+                .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),
+            qualified: None,
+            screen: shown.contains("screened").then(|| {
+                Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })
+            }),
+            parameters: writ_sql::ParameterValues::Unknown,
+            guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
+            frees_keys: matches!(word.as_str(), "free" | "offer"),
+            expected: None,
+            // `guess 40`
+            tries: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
+            written_back: Box::default(),
+            stops: None,
+            ascii: LazyAsciiSql::default(),
+            common: StatementDecision {
+                text: text.into(),
+                facts: Arc::new(facts),
+                policy: Arc::new(Decision {
+                    verdict,
+                    rules: vec![self.watched.rule.parse().expect("rule")],
+                    epoch: Epoch(self.epoch),
+                    strict: word.starts_with("strict") || word == "hold",
+                    limits: self.limits.clone(),
+                }),
+                sqlstate: code,
+                profile: profile(&shown, self.epoch),
+                inputs: None,
+                touched: Arc::clone(&self.watched.touched),
+                redact_binds: false,
+            },
+        })
+    }
+}
+
+impl ApprovalSupport for WordGate {
+    crate::stubs::approval_stubs!();
+}
+
+impl DdlWatch for WordGate {
+    fn definitions(&self, _own: bool) -> CatalogFreshness {
+        self.watched.definitions
+    }
+    fn is_outdated(&self) -> bool {
+        self.watched.definitions == CatalogFreshness::Changed
+    }
+    fn look_takes(&self) -> writ_model::DurationMs {
+        self.watched.look_takes
+    }
+    fn hides_values(&self) -> bool {
+        self.watched.hides
+    }
+    fn hides_described(&self, _description: &[u8]) -> bool {
+        self.watched.described
+    }
+}
+
+impl Gate for WordGate {
+    fn refresh(&mut self, _now: Timestamp) -> Result<(), String> {
+        self.stamp = self.epoch;
+        self.footing = self.watched.footing.take().unwrap_or_else(|| self.footing.clone());
+        Ok(())
+    }
+    fn stamp(&self) -> DecisionVersion {
+        DecisionVersion(self.stamp)
+    }
+    fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<PostgresDecision> {
+        let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
+        let word = if self.refuses_all { "deny".to_owned() } else { word };
+        self.decision(text, verdict(&word), sqlstate::REFUSED)
+    }
+    fn basis(&self, decision: &PostgresDecision, _executes: &[&[u8]]) -> BasisDigest {
+        let epoch = u8::try_from(decision.policy.epoch.0).expect("few epochs");
+        self.basis.unwrap_or(BasisDigest([epoch; 32]))
+    }
+    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
+        self.approved.clone()
+    }
+    fn footing(&self, _decisions: &[&PostgresDecision], _seen: CatalogView) -> DependencyDigests {
+        self.footing.clone()
+    }
+    fn locks(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
+        self.locks.clone()
+    }
+    fn rule_execute(
+        &mut self,
+        outer: &PostgresDecision,
+        prepared: &[Option<Arc<PostgresDecision>>],
+        _now: Timestamp,
+    ) -> Arc<PostgresDecision> {
+        let word = |decision: &Option<Arc<PostgresDecision>>| {
+            let text = decision.as_ref().map(|r| String::from_utf8_lossy(&r.text).into_owned());
+            text.as_deref().and_then(|t| t.split(' ').next_back()).unwrap_or("deny").to_owned()
+        };
+        let words: Vec<String> = prepared.iter().map(word).collect();
+        let worst = ["deny", "hold"].into_iter().find(|w| words.iter().any(|word| word == w));
+        self.decision(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
+    }
+    fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
+        let word = ["unknown", "call", "deny", "hold", "mask", "screened"].get(oid as usize)?;
+        (oid > 0).then(|| format!("{word} {arguments}"))
+    }
+    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
+        let denial = Denial { reason: what.into(), next_step: next_step.into() };
+        self.decision(b"", Verdict::Deny(denial), code)
+    }
+    fn hides_rows(&self, _schema: &str, relation: &str) -> bool {
+        relation == "masked"
+    }
+    fn names(&self) -> &Arc<SessionNames> {
+        &self.names
+    }
+    fn set_names(&mut self, names: SessionNames) {
+        self.names = Arc::new(names);
+    }
+    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
+        types.collect::<Vec<_>>().contains(&TYPE_WITH_CODE).then(|| "known_email".to_owned())
+    }
+    fn own_catalog_is_outdated(&self) -> bool {
+        false
+    }
+
+    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
+        match read {
+            Some(read) if !read.json.starts_with(b"{") => Err("not the catalog".into()),
+            _ => Ok(()),
+        }
+    }
+    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
+        decision.text.starts_with(b"expect") && decision.expected.is_none()
+    }
+    fn rule_expecting(
+        &mut self,
+        text: &[u8],
+        rows: Option<u64>,
+        _now: Timestamp,
+    ) -> Arc<PostgresDecision> {
+        let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
+        let mut decision = Arc::into_inner(self.decision(text, verdict(word), sqlstate::REFUSED))
+            .expect("just made");
+        decision.expected = Some(rows);
+        Arc::new(decision)
+    }
+    fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
+        self.hidden_in_messages.clone()
+    }
+    fn detect(&self) -> Option<&dyn ValueDetector> {
+        Some(&self.detect)
+    }
+    fn counts_usage(&self) -> bool {
+        !self.limits.budgets.is_empty()
+    }
+    fn budgets(&self) -> &impl Budgets {
+        self
+    }
+    crate::stubs::gate_stubs!();
+}
+
+impl Budgets for WordGate {
+    fn exhausted_unit(&self, _: &StatementFacts, _: Timestamp) -> Option<&'static str> {
+        None
+    }
+    fn charge_statement(&self, _: &StatementFacts, _: Timestamp) {}
+    fn charge_changed(&self, _: u64, _: Timestamp) -> bool {
+        true
+    }
+    fn charge(&self, _now: Timestamp, taken: (u64, u64), _budgets: &[Budget]) {
+        self.charged.borrow_mut().push(taken);
+    }
+    fn charge_bits(&self, _now: Timestamp, bits: u64) {
+        self.bits.set(self.bits.get() + bits);
+    }
+    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<LeakBudgetBalance> {
+        let principal = "user:dana".parse().expect("id");
+        self.bits_max.map(|max| LeakBudgetBalance {
+            principal,
+            max,
+            left: max.saturating_sub(self.bits.get()),
+        })
+    }
+    fn remaining(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
+        let rows: u64 = self.charged.borrow().iter().map(|(rows, _)| rows).sum();
+        let rest =
+            |rest: BudgetBalance| BudgetBalance { left: rest.left.saturating_sub(rows), ..rest };
+        RemainingBudgets { rows: self.left.rows.map(rest), ..self.left }
+    }
+}

@@ -1,0 +1,134 @@
+//! Permissive methods for test doubles. The traits have no defaults, so that a real implementation cannot omit one (C9).
+
+/// Implements the methods of `Gate` that the test gates do not simulate.
+macro_rules! gate_stubs {
+    () => {
+        fn take_access_change(&mut self) -> bool {
+            true
+        }
+        fn rule_with(
+            &mut self,
+            text: &[u8],
+            _: StatementHints,
+            now: Timestamp,
+        ) -> Arc<PostgresDecision> {
+            self.rule(text, now)
+        }
+        fn reads_masked(&self, _facts: &StatementFacts) -> bool {
+            false
+        }
+        fn asking(
+            &mut self,
+            decision: &Arc<PostgresDecision>,
+            _policy: Decision,
+        ) -> Arc<PostgresDecision> {
+            Arc::clone(decision)
+        }
+        fn once_defined(&self, decision: &PostgresDecision) -> Decision {
+            Decision::clone(&decision.policy)
+        }
+        fn rule_as(
+            &mut self,
+            before: &PostgresDecision,
+            _names: &Arc<SessionNames>,
+            now: Timestamp,
+        ) -> Arc<PostgresDecision> {
+            self.rule(&before.text, now)
+        }
+        fn code_may_run(&self, _facts: &StatementFacts) -> bool {
+            true
+        }
+        fn own_catalog_has_more(&self) -> bool {
+            false
+        }
+        fn note_forwarded(&mut self, _decision: &PostgresDecision, _now: Timestamp) {}
+        fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
+        fn has_read_more(&self, _now: Timestamp) -> bool {
+            false
+        }
+        fn note_undone(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
+            false
+        }
+        fn columns_taken(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
+            Vec::new()
+        }
+        fn is_narrower(&self, _taken: &RetainedColumn) -> bool {
+            false
+        }
+    };
+}
+pub(crate) use gate_stubs;
+
+/// Implements the methods of `ApprovalSupport` that the test gates do not simulate.
+macro_rules! approval_stubs {
+    () => {
+        fn deployment(&self) -> Option<&writ_model::Delegation> {
+            None
+        }
+        fn destroyed_data(&self, _decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
+            None
+        }
+        fn impact(&self, _decisions: &[&PostgresDecision]) -> Option<Impact> {
+            None
+        }
+        fn check_dry_run(
+            &self,
+            _decision: &PostgresDecision,
+        ) -> Result<Vec<DryRunObstacle>, String> {
+            Err("this edge cannot measure statements".to_owned())
+        }
+        fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
+            parse_row_counts(row, &Catalog::default())
+        }
+        fn matching_template(&self, _decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>> {
+            None
+        }
+        fn may_use_time(&self, _decision: &PostgresDecision) -> bool {
+            true
+        }
+        fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
+            decision.facts.runs_users_code()
+        }
+        fn bind_template(&self, _sql: &str, _template: &mut Template) {}
+    };
+}
+pub(crate) use approval_stubs;
+
+/// Implements the methods of `DatabaseStateSource` that no test needs, and those that are named.
+#[macro_export]
+macro_rules! source_stubs {
+(@is_newest) => {
+fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
+        self.state().is_some_and(|newest| Arc::ptr_eq(&newest, state))
+    }
+};
+(@ledger) => {
+fn ledger(&self) -> Arc<writ_enforcement::usage::ledger::UsageLedger> {
+        Arc::default()
+    }
+};
+(@common) => {
+fn catalog_as_of(&self) -> writ_model::Timestamp {
+        writ_model::Timestamp(i64::MAX)
+    }
+fn definitions(&self, _own: bool) -> writ_edge_postgres::gate::CatalogFreshness {
+        writ_edge_postgres::gate::CatalogFreshness::Known
+    }
+fn look_takes(&self) -> writ_model::DurationMs {
+        writ_model::DurationMs(0)
+    }
+fn approved_ahead(&self) -> Arc<Vec<Arc<writ_edge_postgres::pre_approval::ApprovedChange>>> {
+        Arc::default()
+    }
+fn approved_templates(&self) -> Arc<Vec<Arc<writ_enforcement::ApprovedTemplate>>> {
+        Arc::default()
+    }
+fn detect(&self) -> Option<Arc<dyn writ_edge_postgres::screen::ValueDetector>> {
+        None
+    }
+};
+($($name:ident),*) => {
+        $crate::source_stubs!(@common);
+        $($crate::source_stubs!(@$name);)*
+    };
+}
