@@ -7,6 +7,8 @@ use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::protocol::replies::TransactionStatus;
 use crate::gate::{Gate, PostgresDecision};
+use crate::session::PostgresEnforcer;
+use crate::session::protocol::replies::ReplyTracker;
 
 /// The current state of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,38 +51,42 @@ impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
-        let (doing, decision) = self.doing();
+        let (doing, decision) = doing(&self.protocol.replies, &self.lease, &self.enforcer);
         let shown = decision.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
         ActivitySnapshot { doing, statements: self.enforcer.recorder.statement_count(), text }
     }
+}
 
-    fn doing(&self) -> (SessionState, Option<&PostgresDecision>) {
-        if let Some(held) = self.enforcer.admission.held() {
-            return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
-        }
-        if let Some((_, run)) = self.enforcer.admission.recorded() {
-            return (SessionState::Recording, Some(&run.decision));
-        }
-        let running = self.replies.pending.iter().find_map(|pending| match pending {
-            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
-                Some(run)
-            }
-            _ => None,
-        });
-        if let Some(run) = running {
-            return (SessionState::Running { since: run.started }, Some(&run.decision));
-        }
-        if matches!(self.lease, ConnectionLease::None { asked: true, .. }) {
-            return (SessionState::WaitingForConnection, None);
-        }
-        let doing = match self.replies.transaction {
-            TransactionStatus::Idle => SessionState::Idle,
-            TransactionStatus::Open => SessionState::InTransaction,
-            TransactionStatus::Failed => SessionState::FailedTransaction,
-        };
-        (doing, None)
+fn doing<'s>(
+    replies: &'s ReplyTracker,
+    lease: &'s ConnectionLease,
+    enforcer: &'s PostgresEnforcer,
+) -> (SessionState, Option<&'s PostgresDecision>) {
+    if let Some(held) = enforcer.admission.held() {
+        return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
     }
+    if let Some((_, run)) = enforcer.admission.recorded() {
+        return (SessionState::Recording, Some(&run.decision));
+    }
+    let running = replies.pending.iter().find_map(|pending| match pending {
+        PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
+            Some(run)
+        }
+        _ => None,
+    });
+    if let Some(run) = running {
+        return (SessionState::Running { since: run.started }, Some(&run.decision));
+    }
+    if matches!(*lease, ConnectionLease::None { asked: true, .. }) {
+        return (SessionState::WaitingForConnection, None);
+    }
+    let doing = match replies.transaction {
+        TransactionStatus::Idle => SessionState::Idle,
+        TransactionStatus::Open => SessionState::InTransaction,
+        TransactionStatus::Failed => SessionState::FailedTransaction,
+    };
+    (doing, None)
 }
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it

@@ -16,9 +16,11 @@ use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
+use crate::session::approval::pre_approval::judge_change;
 use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
+use crate::session::masking::rollback_oracle::charge_offered;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
@@ -97,9 +99,11 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let Self { session, cx, .. } = self;
         let effect = match event {
             AdmissionEvent::Notice(notice) => {
-                return notice.put_in(session.freshness.charset, b'N', &mut cx.out.to_client);
+                return notice.put_in(session.protocol.charset, b'N', &mut cx.out.to_client);
             }
-            AdmissionEvent::AbandonDryRun => return dry_run::abandon(session, cx),
+            AdmissionEvent::AbandonDryRun => {
+                return dry_run::abandon(&mut session.changes, &mut session.enforcer, cx);
+            }
             AdmissionEvent::Sync(seq) => Effect::Sync(seq),
             AdmissionEvent::RequestApproval(request) => Effect::RequestApproval(request),
             AdmissionEvent::UseGrant { number, id, digest, epoch } => {
@@ -113,7 +117,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     #[inline]
     fn check_leak_budget(&self, decision: &PostgresDecision) -> Option<DiagnosticMessage> {
         let Self { session, cx, .. } = self;
-        session.guessed_enough(decision, cx)
+        session.masking.guesses.guessed_enough(decision, &session.gate, cx)
     }
 
     fn submitted_change(
@@ -121,6 +125,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         decision: &Arc<PostgresDecision>,
     ) -> Option<SubmissionResult<PostgresDecision>> {
         let Self { session, cx, .. } = self;
+        let Session { gate, enforcer, login, .. } = session;
         let call = std::str::from_utf8(&decision.text)
             .ok()?
             .trim_end_matches(';')
@@ -128,8 +133,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let argument =
             |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
         let change = match argument(REQUEST_START) {
-            Some(file) => session.judge_change(&file, cx.now),
-            None => template::judge(session, &argument(PROPOSAL_START)?, cx.now),
+            Some(file) => judge_change(gate, &file, cx.now, login),
+            None => template::judge(gate, &argument(PROPOSAL_START)?, cx.now, enforcer),
         };
         Some(change.map(|change| {
             let policy = Decision {
@@ -137,13 +142,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 rules: change.rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
                 ..Decision::clone(&decision.policy)
             };
-            (change, session.gate.asking(decision, policy))
+            (change, gate.asking(decision, policy))
         }))
     }
 
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {
         let Self { session, cx, .. } = self;
-        if session.replies.has_failed()
+        if session.protocol.replies.has_failed()
             && !decision.facts.session.contains(&SessionEffect::TransactionEnd)
         {
             // Do not request approval for a statement that the server would reject.
@@ -158,7 +163,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             Some(true) => HoldCheck::DropsNoData,
             // The statement's position in a change depends on whether the earlier statements have run.
             Some(false)
-                if !session.gate.approved_ahead().is_empty() && !session.replies.drained(cx) =>
+                if !session.gate.approved_ahead().is_empty()
+                    && !session.protocol.replies.drained(cx) =>
             {
                 HoldCheck::Wait
             }
@@ -168,7 +174,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
 
     fn plan_hold(&mut self, decision: &PostgresDecision, may_reuse: bool) -> HoldPlan {
         let (session, bind) = (&mut *self.session, self.bind);
-        let executes = session.executed_texts(decision);
+        let executes = session.protocol.prepared.executed_texts(decision);
         let mut shown = approver_view(
             &decision.text,
             &executes,
@@ -179,12 +185,19 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         if shown.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
             shown.statement.insert(0, ' ');
         }
-        shown.statement.insert_str(0, &session.apart.changes.otherwise.shown());
+        shown.statement.insert_str(0, &session.changes.otherwise.shown());
         let purpose = match may_reuse {
             true => session.purpose(decision, bind, &mut shown),
-            false => session.wait_or_leave(decision, bind, &mut shown),
+            false => session.changes.wait_or_leave(
+                decision,
+                bind,
+                &mut shown,
+                &session.gate,
+                &session.protocol.replies,
+                &session.login,
+            ),
         };
-        let blocks_others = session.gate.deployment().is_some() && session.apart.changes.locks;
+        let blocks_others = session.gate.deployment().is_some() && session.changes.locks;
         HoldPlan {
             purpose,
             shown,
@@ -194,7 +207,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
 
     fn basis(&self, decision: &PostgresDecision) -> BasisDigest {
         let session = &*self.session;
-        session.gate.basis(decision, &session.executed_texts(decision))
+        session.gate.basis(decision, &session.protocol.prepared.executed_texts(decision))
     }
 
     fn dry_run(
@@ -224,10 +237,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     fn on_admitted(&mut self, decision: &PostgresDecision, kind: AdmissionKind) {
         let Self { session, cx, .. } = self;
         if kind != AdmissionKind::Covered {
-            session.charge_offered(decision, cx);
+            charge_offered(&session.gate, decision, cx);
         }
         if kind == AdmissionKind::Approved {
-            let portals = &session.prepared.portals;
+            let portals = &session.protocol.prepared.portals;
             session.enforcer.admission.approved.retain(|text| {
                 portals
                     .values()

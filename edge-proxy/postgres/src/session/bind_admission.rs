@@ -16,6 +16,10 @@ use super::login_change::routing;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
+use crate::session::PostgresEnforcer;
+use crate::session::login_change::LoginState;
+use crate::session::protocol::ProtocolState;
+use crate::session::running::finish;
 use crate::wire::frame::BindParameters;
 
 /// The permit and the record that a bound statement keeps for its first Execute.
@@ -37,7 +41,7 @@ impl<G: Gate> Session<G> {
         let runs = !facts.functions.is_empty()
             && facts.runs_users_code()
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
-        if !runs && !routing::is_admitted_at_bind(self, decision) {
+        if !runs && !routing::is_admitted_at_bind(&self.login, decision, &self.gate) {
             return match self.admit_prepared(decision, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
@@ -67,10 +71,12 @@ impl<G: Gate> Session<G> {
             AdmissionOutcome::Wait => AdmissionOutcome::Wait,
         }
     }
+}
 
+impl ProtocolState {
     #[inline]
     pub(crate) fn has_planned(&self) -> bool {
-        !self.apart.planned.is_empty()
+        !self.planned.is_empty()
     }
 
     /// Admits the first Execute of a portal whose statement was recorded at Bind.
@@ -80,7 +86,7 @@ impl<G: Gate> Session<G> {
         decision: &Arc<PostgresDecision>,
         cx: &StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
-        let planned = &mut self.apart.planned;
+        let planned = &mut self.planned;
         let is_it = |(name, (_, run)): &(Box<[u8]>, AdmittedBind)| {
             **name == *portal && Arc::ptr_eq(&run.decision, decision)
         };
@@ -93,16 +99,28 @@ impl<G: Gate> Session<G> {
     /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
     /// never executed.
     #[inline]
-    pub(crate) fn finish_bound(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn finish_bound(
+        &mut self,
+        gate: &impl Gate,
+        login: &mut LoginState,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
         if self.has_planned() {
-            self.finish_planned(cx);
+            self.finish_planned(gate, login, enforcer, cx);
         }
     }
 
     #[cold]
-    fn finish_planned(&mut self, cx: &mut StepContext<'_>) {
-        while let Some((_, (_, run))) = self.apart.planned.pop_front() {
-            self.finish(&run, true, cx);
+    fn finish_planned(
+        &mut self,
+        gate: &impl Gate,
+        login: &mut LoginState,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
+        while let Some((_, (_, run))) = self.planned.pop_front() {
+            finish(gate, &run, true, &mut self.prepared, login, enforcer, cx);
         }
     }
 }

@@ -12,6 +12,7 @@ use super::protocol::pending::PendingReply;
 use super::protocol::replies::{CopyInState, TransactionStatus};
 use super::{Session, StepContext};
 use crate::gate::Gate;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::wire::frame::{self, FrameScan};
 
 /// The largest answer that a closing session waits for, in bytes.
@@ -45,6 +46,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
         ImplicitTransaction::No => {}
         ImplicitTransaction::Commit(_) => {
             return session
+                .protocol
                 .replies
                 .pending
                 .iter()
@@ -55,7 +57,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
         | ImplicitTransaction::Inside(_)
         | ImplicitTransaction::Rollback(_) => return false,
     }
-    let replies = &session.replies;
+    let replies = &session.protocol.replies;
     let SeriesProgress { mut has_written, has_ended_transaction } = replies.series;
     let mut is_idle = replies.transaction == TransactionStatus::Idle || has_ended_transaction;
     replies.copy_in != CopyInState::Running
@@ -78,7 +80,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
 /// Returns true if a change can commit in a later query or series than the running one. A cancel request does not stop it.
 #[must_use]
 pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
-    let later = session.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
+    let later = session.protocol.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
     let mut facts = later.filter_map(PendingReply::run).map(|run| &run.decision.facts);
     may_commit(session)
         && facts.any(|it| may_change(it) || it.session.contains(&SessionEffect::TransactionEnd))
@@ -102,7 +104,8 @@ pub fn on_upstream<G: Gate>(
     if !may_commit(session) {
         return (0, true);
     }
-    let (mut at, mut completed) = (session.frames.upstream_pass + session.frames.upstream_drop, 0);
+    let (mut at, mut completed) =
+        (session.protocol.frames.upstream_pass + session.protocol.frames.upstream_drop, 0);
     while let FrameScan::Frame(header) = frame::scan(input.get(at..).unwrap_or_default())
         && at + header.total <= input.len().min(ANSWER_BYTES_MAX)
     {
@@ -120,11 +123,11 @@ pub fn on_upstream<G: Gate>(
                 );
             }
             b'E' => {
-                note_failed(session);
+                note_failed(&mut session.protocol.replies);
                 return (0, true);
             }
             b'G' => {
-                session.replies.copy_in = CopyInState::Running;
+                session.protocol.replies.copy_in = CopyInState::Running;
                 return (0, true);
             }
             _ => {}
@@ -134,9 +137,9 @@ pub fn on_upstream<G: Gate>(
 }
 
 /// Records that the first query or series in flight has failed.
-fn note_failed<G: Gate>(session: &mut Session<G>) {
-    session.replies.series.has_written = false;
-    for pending in &mut session.replies.pending {
+fn note_failed(replies: &mut ReplyTracker) {
+    replies.series.has_written = false;
+    for pending in &mut replies.pending {
         if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
             pending
         {
@@ -157,7 +160,7 @@ pub(super) fn unknown_outcome<G: Gate>(
     if !may_commit(session) {
         return None;
     }
-    for pending in &mut session.replies.pending {
+    for pending in &mut session.protocol.replies.pending {
         if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
             pending
         {

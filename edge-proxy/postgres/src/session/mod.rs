@@ -17,22 +17,15 @@ mod protocol;
 mod running;
 
 pub use activity::{ActivitySnapshot, SessionState};
-use approval::dry_run::DryRunStep;
 use approval::pre_approval::ChangeTracker;
 pub use approval::settings::is_meaningful;
-use bind_admission::RecordedBinds;
-use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
 use freshness::{CatalogReloadState, FreshnessTracker};
-use masking::rollback_oracle::UncommittedGuesses;
 pub use masking::running_access::{lost_access, write_grace};
-use masking::screening::ScreeningState;
 use pooling::lease::ConnectionLease;
 pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
 pub use protocol::client::client_message_bytes_max;
-use protocol::partial_frames::PartialFrames;
 use protocol::pending::PendingReply;
-use protocol::prepared_names::PreparedNames;
-use protocol::replies::{CopyInState, ReplyTracker};
+use protocol::replies::CopyInState;
 use writ_audit::{ProtocolKind, SessionProfile};
 use writ_enforcement::{ApprovalUpdate, DiagnosticMessage, EndReason, Enforcer, Engine, Journal};
 use writ_model::sqlstate::{self, SqlState};
@@ -42,6 +35,10 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::{Effect, Outbox};
 use crate::session::approval::dry_run;
 use crate::session::limits::metering::MeteredReply;
+use crate::session::login_change::LoginState;
+use crate::session::masking::MaskingState;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::wire::write::DiagnosticFrame;
 
 /// The largest Query or Parse message, in bytes.
@@ -79,29 +76,29 @@ pub struct StepContext<'a> {
 pub struct Session<G> {
     pub(crate) gate: G,
     pub(crate) enforcer: PostgresEnforcer,
-    pub(crate) replies: ReplyTracker,
-    pub(crate) prepared: PreparedNames,
     pub(crate) freshness: FreshnessTracker,
-    pub(crate) frames: PartialFrames,
     pub(crate) lease: ConnectionLease,
-    pub(crate) screening: ScreeningState,
-    pub(crate) guesses: UncommittedGuesses,
-    pub(crate) ddl_race: DdlRaceDetector,
-    pub(crate) apart: Box<ColdSessionData>,
+    pub(crate) protocol: ProtocolState,
+    pub(crate) masking: MaskingState,
+    /// Boxed, because it is rarely used.
+    pub(crate) changes: Box<ChangeTracker>,
+    pub(crate) login: LoginState,
     pub(crate) ended: Option<EndReason>,
 }
 
-/// Rarely used session state. It is boxed to keep `Session` small.
-#[derive(Debug, Default)]
-pub(crate) struct ColdSessionData {
-    pub(crate) changes: ChangeTracker,
-    pub(crate) planned: RecordedBinds,
-    pub(crate) dry_run: Option<Box<DryRunStep>>,
-    pub(crate) described: Option<Box<CheckedDescriptions>>,
-    /// Set if the session connected as the restricted role or the writer role.
-    pub(crate) login: Option<Box<login_change::LimitedSession>>,
-    /// The masked columns that the client has had a notice about.
-    pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
+/// Takes the client's messages through the pipeline.
+pub(crate) struct RequestHandler<'s, G> {
+    session: &'s mut Session<G>,
+}
+
+/// Brings names and definitions up to date, and then asks the gate.
+pub(crate) struct StatementDecider<'s, G> {
+    session: &'s mut Session<G>,
+}
+
+/// Matches the server's messages with the pending replies, and forwards, replaces or withholds them.
+pub(crate) struct ReplyHandler<'s, G> {
+    session: &'s mut Session<G>,
 }
 
 impl<G: Gate> Session<G> {
@@ -111,19 +108,28 @@ impl<G: Gate> Session<G> {
         let mut session = Self {
             enforcer: Enforcer::new(profile, gate.deployment()),
             gate,
-            replies: ReplyTracker::default(),
-            prepared: PreparedNames::default(),
             freshness: FreshnessTracker::default(),
-            frames: PartialFrames::default(),
             lease: ConnectionLease::Own,
-            screening: ScreeningState::default(),
-            guesses: UncommittedGuesses::default(),
-            ddl_race: DdlRaceDetector::default(),
-            apart: Box::default(),
+            protocol: ProtocolState::default(),
+            masking: MaskingState::default(),
+            changes: Box::default(),
+            login: LoginState::default(),
             ended: None,
         };
-        session.note_charset(client_encoding);
+        session.protocol.note_charset(client_encoding);
         session
+    }
+
+    fn request_handler(&mut self) -> RequestHandler<'_, G> {
+        RequestHandler { session: self }
+    }
+
+    fn decider(&mut self) -> StatementDecider<'_, G> {
+        StatementDecider { session: self }
+    }
+
+    fn reply_handler(&mut self) -> ReplyHandler<'_, G> {
+        ReplyHandler { session: self }
     }
 
     /// Returns the session's identity and origin, as recorded.
@@ -141,7 +147,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if any forwarded message is still unanswered.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        !self.replies.pending.is_empty()
+        !self.protocol.replies.pending.is_empty()
     }
 
     /// Handles the end of the client's input, after all of it has been processed.
@@ -151,7 +157,9 @@ impl<G: Gate> Session<G> {
     pub fn on_client_eof(&mut self, cx: &mut StepContext<'_>) {
         // COPY FROM STDIN would wait for data forever. `drained` sends Flush, without which replies
         // would not arrive.
-        if self.replies.copy_in == CopyInState::Running || self.replies.drained(cx) {
+        if self.protocol.replies.copy_in == CopyInState::Running
+            || self.protocol.replies.drained(cx)
+        {
             self.on_client_closed(cx);
         }
     }
@@ -178,8 +186,13 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn runs_approved(&self, number: u64) -> bool {
         self.enforcer.admission.recorded().is_some_and(|(_, run)| run.number == number)
-            || self.replies.pending.iter().any(|pending| pending.run_number() == Some(number))
-            || self.prepared.portals.values().any(|portal| portal.grant.is_some())
+            || self
+                .protocol
+                .replies
+                .pending
+                .iter()
+                .any(|pending| pending.run_number() == Some(number))
+            || self.protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
     }
 
     /// Returns the sequence number of the record that must become durable before a statement is
@@ -191,14 +204,18 @@ impl<G: Gate> Session<G> {
     pub fn awaits_durable(&self) -> Option<u64> {
         match self.enforcer.admission.recorded() {
             Some((seq, _)) => Some(seq).filter(|seq| !self.enforcer.recorder.is_durable(*seq)),
-            None => self.enforcer.admission.held().and_then(|_| dry_run::unrecorded_intent(self)),
+            None => self
+                .enforcer
+                .admission
+                .held()
+                .and_then(|_| dry_run::unrecorded_intent(&self.changes, &self.enforcer)),
         }
     }
 
     /// Sets the size limit in bytes for a message that has not fully arrived. The caller lowers it
     /// when memory is short. It is never less than [`CONTROL_BYTES_MAX`].
     pub fn set_message_room(&mut self, bytes: usize) {
-        self.frames.set_message_room(bytes);
+        self.protocol.frames.set_message_room(bytes);
     }
 
     /// Returns the reason that the session ended, if it has.
@@ -211,7 +228,7 @@ impl<G: Gate> Session<G> {
     /// closed safely.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.replies.is_quiet() && !self.enforcer.admission.is_pending()
+        self.protocol.replies.is_quiet() && !self.enforcer.admission.is_pending()
     }
 
     /// Reports that the journal is durable up to `seq`. Call [`Session::on_client`] afterwards to
@@ -230,7 +247,7 @@ impl<G: Gate> Session<G> {
     /// [`Session::on_client`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
         if let Some(notice) = self.enforcer.admission.on_approval(number, news) {
-            notice.put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
+            notice.put_in(self.protocol.charset, b'N', &mut cx.out.to_client);
         }
     }
 
@@ -238,22 +255,14 @@ impl<G: Gate> Session<G> {
     /// server. Call [`Session::on_client`] afterwards, because a wait for a connection may have
     /// ended.
     pub fn on_cancel(&mut self, cx: &mut StepContext<'_>) -> bool {
-        if self.cancel_waiting() {
+        if self.lease.cancel_waiting(&self.enforcer) {
             return false;
         }
         let Some(event) = self.enforcer.admission.on_cancel() else {
-            return self.runs_for_client();
+            return self.protocol.replies.runs_for_client();
         };
         self.engine(ProtocolKind::Simple, None, cx).emit(event);
-        self.is_locking()
-    }
-
-    /// Returns true if the server is running a client statement. Otherwise a cancel would hit
-    /// nothing, or one of the edge's probes.
-    fn runs_for_client(&self) -> bool {
-        let front = self.replies.pending.front();
-        front
-            .is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))
+        self.freshness.is_locking()
     }
 
     /// The server's connection ended.
@@ -264,7 +273,7 @@ impl<G: Gate> Session<G> {
                 "the database closed the connection",
                 "connect again; if the problem persists, contact the database's owner",
             );
-            message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+            message.put_in(self.protocol.charset, b'E', &mut cx.out.to_client);
         }
         self.end(EndReason::UpstreamGone, cx);
     }
@@ -297,7 +306,7 @@ impl<G: Gate> Session<G> {
         if self.ended.is_none() {
             let unknown = closing::unknown_outcome(self, message);
             unknown.as_ref().unwrap_or(message).put_in(
-                self.freshness.charset,
+                self.protocol.charset,
                 b'E',
                 &mut cx.out.to_client,
             );
@@ -311,9 +320,9 @@ impl<G: Gate> Session<G> {
             return;
         }
         self.ended = Some(reason);
-        self.end_waiting_with_admission();
+        self.lease.end_waiting_with_admission(&self.enforcer);
         self.abandon_admission("the session ended", cx);
-        self.leave_guesses(cx);
+        self.masking.guesses.leave_guesses(&self.gate, &self.protocol.replies, cx);
         self.finish_abandoned(cx);
         cx.out.effects.push(Effect::End(reason));
     }
@@ -324,7 +333,17 @@ impl<G: Gate> Session<G> {
             format!("protocol violation: {what}"),
             "this is a fault of the client's driver; connect again",
         );
-        message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+        message.put_in(self.protocol.charset, b'E', &mut cx.out.to_client);
         self.end(EndReason::Protocol, cx);
+    }
+}
+
+impl ReplyTracker {
+    /// Returns true if the server is running a client statement. Otherwise a cancel would hit
+    /// nothing, or one of the edge's probes.
+    fn runs_for_client(&self) -> bool {
+        let front = self.pending.front();
+        front
+            .is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))
     }
 }

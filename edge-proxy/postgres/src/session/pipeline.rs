@@ -15,6 +15,11 @@ use super::protocol::simple_query::QueryMessage;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
+use crate::session::RequestHandler;
+use crate::session::freshness::FreshnessTracker;
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::client_encoding::unsure_name;
 use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.
@@ -85,7 +90,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     );
 }
 
-impl<G: Gate> Session<G> {
+impl<G: Gate> RequestHandler<'_, G> {
     /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
     pub(crate) fn client_request(
         &mut self,
@@ -114,36 +119,47 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         if !request.new_name().is_ascii() {
-            let refused = self.unsure_name();
+            let refused = unsure_name(&mut self.session.gate);
             return self.refuse_series(&refused, ProtocolKind::Parse, cx);
         }
         // No pending reply can affect the message,
-        if !request.is_settled(self, cx) {
+        if !request.is_settled(self.session, cx) {
             return MessageOutcome::Wait;
         }
         // and names, definitions and the encoding are those that the server has now.
-        if !(request.is_fresh(self, cx) && self.is_defined(cx)) {
+        if !(request.is_fresh(self.session, cx)
+            && self.session.freshness.is_defined(&self.session.gate, cx))
+        {
             return MessageOutcome::Wait;
         }
         // The gate decides on exactly these bytes,
-        let mut ruled = match request.ruled(self, cx) {
+        let mut ruled = match request.ruled(self.session, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(ruled)) => ruled,
         };
         // and the statement's limits can be enforced.
-        match request.bounds(self, &mut ruled, cx) {
+        match request.bounds(self.session, &mut ruled, cx) {
             LimitCheck::Kept => {}
             LimitCheck::Wait => return MessageOutcome::Wait,
-            LimitCheck::Refused(refused) => return self.refuse_request::<R>(&refused, whole, cx),
+            LimitCheck::Refused(refused) => {
+                return self.refuse_request::<R>(&refused, whole, cx);
+            }
         }
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
-        match request.admitted(self, &ruled, cx) {
+        match request.admitted(self.session, &ruled, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
-            AdmissionOutcome::Refuse(run) => self.send_refused(tag_of(whole), run, cx),
+            AdmissionOutcome::Refuse(run) => send_refused(
+                &mut self.session.protocol,
+                tag_of(whole),
+                run,
+                &mut self.session.freshness,
+                &mut self.session.lease,
+                cx,
+            ),
             AdmissionOutcome::Go(permit, run) => {
-                self.note_sent(cx.now);
-                request.send(self, permit, (ruled, run), whole, cx);
+                self.session.freshness.note_sent(cx.now, &self.session.protocol.replies);
+                request.send(self.session, permit, (ruled, run), whole, cx);
             }
         }
         MessageOutcome::Taken
@@ -156,8 +172,15 @@ impl<G: Gate> Session<G> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        match self.admit(refused, R::PROTOCOL, None, cx) {
-            AdmissionOutcome::Refuse(run) => self.send_refused(tag_of(whole), run, cx),
+        match self.session.admit(refused, R::PROTOCOL, None, cx) {
+            AdmissionOutcome::Refuse(run) => send_refused(
+                &mut self.session.protocol,
+                tag_of(whole),
+                run,
+                &mut self.session.freshness,
+                &mut self.session.lease,
+                cx,
+            ),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return MessageOutcome::Wait,
         }
         MessageOutcome::Taken
@@ -167,7 +190,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn malformed(&mut self, tag: u8, cx: &mut StepContext<'_>) -> MessageOutcome {
         let is_series = !matches!(tag, b'Q' | b'F');
         // What was sent before a Query is answered first.
-        if is_series || self.replies.drained(cx) {
+        if is_series || self.session.protocol.replies.drained(cx) {
             let name = match tag {
                 b'Q' => "Query",
                 b'P' => "Parse",
@@ -177,25 +200,27 @@ impl<G: Gate> Session<G> {
                 b'C' => "Close",
                 _ => "FunctionCall",
             };
-            self.protocol_violation(&format!("a malformed {name} message"), cx);
+            self.session.protocol_violation(&format!("a malformed {name} message"), cx);
         }
         MessageOutcome::Wait
     }
+}
 
-    /// Sends a failing message in place of the refused one, so that the server raises the error
-    /// (E4).
-    pub(crate) fn send_refused(
-        &mut self,
-        tag: u8,
-        run: RunningStatement,
-        cx: &mut StepContext<'_>,
-    ) {
-        self.note_sent(cx.now);
-        match tag {
-            b'Q' => self.send_refused_query(run, cx),
-            b'F' => self.send_refused_call(run, cx),
-            _ => self.send_refused_series(run, cx),
-        }
+/// Sends a failing message in place of the refused one, so that the server raises the error
+/// (E4).
+pub(crate) fn send_refused(
+    protocol: &mut ProtocolState,
+    tag: u8,
+    run: RunningStatement,
+    freshness: &mut FreshnessTracker,
+    lease: &mut ConnectionLease,
+    cx: &mut StepContext<'_>,
+) {
+    freshness.note_sent(cx.now, &protocol.replies);
+    match tag {
+        b'Q' => protocol.send_refused_query(run, lease, cx),
+        b'F' => protocol.replies.send_refused_call(run, cx),
+        _ => protocol.replies.send_refused_series(run, cx),
     }
 }
 

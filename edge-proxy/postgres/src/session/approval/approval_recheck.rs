@@ -13,13 +13,15 @@ use writ_model::facts::ValueRetention;
 use writ_model::{StatementFacts, StatementKind, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::{DecisionReadiness, PROBE, Probe};
+use crate::session::freshness::{CatalogReloadState, FreshnessTracker};
 use crate::session::limits::metering::ends_transactions;
 use crate::session::pipeline::LimitCheck;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{PostgresEnforcer, Session, StatementDecider, StepContext};
 use crate::wire::{frame, write};
 
 /// Returns true if the server resolves the statement's names at Bind. Utility statements such as
@@ -31,20 +33,29 @@ fn is_planned(facts: &StatementFacts) -> bool {
 }
 
 impl<G: Gate> Session<G> {
-    /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
-    pub(crate) fn executed_texts(&self, decision: &PostgresDecision) -> Vec<&[u8]> {
-        let mut texts: Vec<&[u8]> = Vec::new();
-        for name in &decision.facts.executes {
-            let name = name.as_bytes();
-            let by_sql = self.prepared.by_sql.get(name).into_iter().flatten();
-            texts.extend(by_sql.map(|prepared| &*prepared.text));
-            texts.extend(
-                self.prepared.statements.get(name).map(|prepared| &*prepared.decision.text),
+    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client`]
+    /// afterwards.
+    ///
+    /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
+    /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
+    pub fn on_database_unread(&mut self) {
+        self.freshness.stale.awaiting_database = false;
+        self.freshness.ddl_race.note_unread();
+        if self.freshness.reading == CatalogReloadState::Own {
+            self.freshness.reading = CatalogReloadState::Failed;
+            self.freshness.stale.catalog = true;
+        }
+        if let Some(seal) = self.freshness.seal(&mut self.enforcer)
+            && *seal == RecheckState::Reading
+        {
+            *seal = RecheckState::Failed(
+                "the definitions of the objects that it uses could not be read".to_owned(),
             );
         }
-        texts
     }
+}
 
+impl<G: Gate> StatementDecider<'_, G> {
     /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
     /// change, and `None` while the check is pending.
     pub(crate) fn sealed(
@@ -56,16 +67,18 @@ impl<G: Gate> Session<G> {
     ) -> Option<Result<(), String>> {
         match std::mem::take(seal) {
             RecheckState::Open => {
-                let Some(texts) = self.gate.locks(decision) else { return Some(Ok(())) };
+                let Some(texts) = self.session.gate.locks(decision) else { return Some(Ok(())) };
                 // A query or DML statement in a portal holds its locks once its Bind is answered.
-                if !self.replies.drained(cx) {
+                if !self.session.protocol.replies.drained(cx) {
                     return None;
                 }
                 let planned = protocol == ProtocolKind::Execute && is_planned(&decision.facts);
                 let Some(permit) = PreparePermit::new(decision) else {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
-                if !planned && self.lock(permit, &texts, cx) {
+                if !planned
+                    && self.session.freshness.lock(permit, &texts, &mut self.session.protocol, cx)
+                {
                     *seal = RecheckState::Locking;
                 } else {
                     *seal = RecheckState::Reading;
@@ -74,7 +87,7 @@ impl<G: Gate> Session<G> {
                 None
             }
             RecheckState::Locking => {
-                if self.freshness.probe.is_none() {
+                if self.session.freshness.probe.is_none() {
                     *seal = RecheckState::Reading;
                     self.read_definitions(cx);
                 } else {
@@ -83,10 +96,10 @@ impl<G: Gate> Session<G> {
                 None
             }
             RecheckState::Reading => {
-                let reads =
-                    self.freshness.stale.awaiting_database || self.freshness.probe.is_some();
+                let reads = self.session.freshness.stale.awaiting_database
+                    || self.session.freshness.probe.is_some();
                 if reads
-                    || (self.freshness.stale.catalog
+                    || (self.session.freshness.stale.catalog
                         && self.ready_to_rule(None, cx) == DecisionReadiness::Wait)
                 {
                     *seal = RecheckState::Reading;
@@ -110,34 +123,71 @@ impl<G: Gate> Session<G> {
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        if !(ends_transactions(&decision.facts) && self.may_be_undone(&decision.facts)) {
+        let Session { gate, protocol, freshness, .. } = self.session;
+        if !(ends_transactions(&decision.facts)
+            && protocol.replies.may_be_undone(&decision.facts, gate, freshness))
+        {
             return LimitCheck::Kept;
         }
         if decision.facts.rows.copies == ValueRetention::KeptBehindEnd {
-            return LimitCheck::Refused(self.gate.refuse(
+            return LimitCheck::Refused(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string ends a transaction and then stores data that it reads",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        let looked = self.freshness.looked.get_or_insert_default();
+        let looked = freshness.looked.get_or_insert_default();
         let mut seal = std::mem::take(&mut looked.seal);
         let sealed = self.sealed(&mut seal, decision, ProtocolKind::Simple, cx);
-        self.freshness.looked.get_or_insert_default().seal = seal;
+        self.session.freshness.looked.get_or_insert_default().seal = seal;
         match sealed {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
             Some(Err(reason)) => {
                 let next = "run it again, statement by statement";
-                LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, next))
+                LimitCheck::Refused(self.session.gate.refuse(sqlstate::REFUSED, &reason, next))
             }
         }
     }
 
+    /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
+    fn read_definitions(&mut self, cx: &mut StepContext<'_>) {
+        let Session { freshness, .. } = self.session;
+        if freshness.stale.catalog_in_transaction {
+            freshness.stale.catalog = true;
+            let _ = self.ready_to_rule(None, cx);
+        } else {
+            freshness.stale.awaiting_database = true;
+            cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
+        }
+    }
+}
+
+impl PreparedNames {
+    /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
+    pub(crate) fn executed_texts(&self, decision: &PostgresDecision) -> Vec<&[u8]> {
+        let mut texts: Vec<&[u8]> = Vec::new();
+        for name in &decision.facts.executes {
+            let name = name.as_bytes();
+            let by_sql = self.by_sql.get(name).into_iter().flatten();
+            texts.extend(by_sql.map(|prepared| &*prepared.text));
+            texts.extend(self.statements.get(name).map(|prepared| &*prepared.decision.text));
+        }
+        texts
+    }
+}
+
+impl FreshnessTracker {
     /// Prepares and closes `texts` to take their locks, which last until the end of the
     /// transaction. Returns true if there are replies to wait for.
-    fn lock(&mut self, permit: PreparePermit, texts: &[String], cx: &mut StepContext<'_>) -> bool {
-        let utf8 = self.server_reads_utf8();
+    fn lock(
+        &mut self,
+        permit: PreparePermit,
+        texts: &[String],
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let utf8 = protocol.server_reads_utf8();
         let readable = |text: &String| match utf8 || text.is_ascii() {
             true => Some(text.clone()),
             false => writ_sql::in_ascii(text),
@@ -154,81 +204,60 @@ impl<G: Gate> Session<G> {
         // Use Flush, because Sync would end an implicit transaction.
         write::bare(b'H', out);
         let replies = 2 * texts.len();
-        self.replies
+        protocol
+            .replies
             .pending
             .extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
-        self.freshness.probe = Some(Probe::lock());
+        self.probe = Some(Probe::lock());
         true
     }
 
-    /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
-    fn read_definitions(&mut self, cx: &mut StepContext<'_>) {
-        if self.freshness.stale.catalog_in_transaction {
-            self.freshness.stale.catalog = true;
-            let _ = self.ready_to_rule(None, cx);
-        } else {
-            self.freshness.stale.awaiting_database = true;
-            cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
-        }
-    }
-
-    fn seal(&mut self) -> Option<&mut RecheckState> {
-        match self.enforcer.admission.held_mut() {
+    fn seal<'s>(&'s mut self, enforcer: &'s mut PostgresEnforcer) -> Option<&'s mut RecheckState> {
+        match enforcer.admission.held_mut() {
             Some(held) => Some(&mut held.recheck),
-            _ => self.freshness.looked.as_deref_mut().map(|looked| &mut looked.seal),
+            _ => self.looked.as_deref_mut().map(|looked| &mut looked.seal),
         }
     }
 
     /// Handles a server error while the locks are being taken.
-    pub(crate) fn lock_failed(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn lock_failed(
+        &mut self,
+        body: &[u8],
+        replies: &mut ReplyTracker,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
         let said = frame::error_field(body, b'M').unwrap_or_default();
         let reason = format!("the database reported: {}", String::from_utf8_lossy(said));
-        if let Some(seal) = self.seal() {
+        if let Some(seal) = self.seal(enforcer) {
             *seal = RecheckState::Failed(reason);
         }
         // The server skips the rest of the probe until Sync.
-        self.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
-        self.replies.pending.push_back(PendingReply::OwnSync);
+        replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
+        replies.pending.push_back(PendingReply::OwnSync);
         write::bare(b'S', cx.out.control());
-        (self.replies.series_open, self.replies.flushed) = (false, true);
-    }
-
-    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client`]
-    /// afterwards.
-    ///
-    /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
-    /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
-    pub fn on_database_unread(&mut self) {
-        self.freshness.stale.awaiting_database = false;
-        self.note_unread();
-        if self.freshness.reading == CatalogReloadState::Own {
-            self.freshness.reading = CatalogReloadState::Failed;
-            self.freshness.stale.catalog = true;
-        }
-        if let Some(seal) = self.seal()
-            && *seal == RecheckState::Reading
-        {
-            *seal = RecheckState::Failed(
-                "the definitions of the objects that it uses could not be read".to_owned(),
-            );
-        }
+        (replies.series_open, replies.flushed) = (false, true);
     }
 
     /// Returns true if the server is taking locks for a statement, and so may be blocked by other
     /// sessions.
     pub(crate) fn is_locking(&self) -> bool {
-        self.freshness.probe.as_ref().is_some_and(Probe::locks)
+        self.probe.as_ref().is_some_and(Probe::locks)
     }
 
     /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
     /// would end.
-    pub(crate) fn has_locks_to_keep(&self) -> bool {
-        let seal = match self.enforcer.admission.held() {
+    pub(crate) fn has_locks_to_keep(
+        &self,
+        replies: &ReplyTracker,
+        enforcer: &PostgresEnforcer,
+    ) -> bool {
+        let seal = match enforcer.admission.held() {
             Some(held) => Some(&held.recheck),
-            _ => self.freshness.looked.as_deref().map(|looked| &looked.seal),
+            _ => self.looked.as_deref().map(|looked| &looked.seal),
         };
         seal.is_some_and(|seal| {
             matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done)
-        }) && self.replies.transaction == TransactionStatus::Idle
+        }) && replies.transaction == TransactionStatus::Idle
     }
 }

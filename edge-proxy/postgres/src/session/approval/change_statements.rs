@@ -6,9 +6,8 @@ use writ_model::{StatementFacts, StatementKind};
 use super::change_progress::{ChangeProgress, on_main_login};
 use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::statement;
-use crate::session::Session;
-use crate::wire::frame;
-use crate::wire::frame::BindParameters;
+use crate::session::approval::pre_approval::ChangeTracker;
+use crate::wire::frame::{self, BindParameters};
 
 /// Returns true if a statement has a position in a change. Statements that change nothing may run
 /// in between, in any order.
@@ -79,13 +78,14 @@ pub(in crate::session) fn digests(
 }
 
 /// Returns true if the session's settings leave a statement's meaning unchanged, or if the approvers saw them.
-pub(crate) fn fits_settings<G: Gate>(
-    session: &Session<G>,
+pub(crate) fn fits_settings(
+    changes: &ChangeTracker,
     progress: &ChangeProgress,
     decision: &PostgresDecision,
+    gate: &impl Gate,
 ) -> bool {
-    let settings = &session.apart.changes.otherwise;
-    settings.keep_meaning(decision, None, || session.gate.may_use_time(decision))
+    let settings = &changes.otherwise;
+    settings.keep_meaning(decision, None, || gate.may_use_time(decision))
         || settings.digest().is_some_and(|it| progress.lists(&it))
 }
 
@@ -95,11 +95,12 @@ pub(crate) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
 
 /// Returns true if a statement comes next in an approved change that runs on the main login. A statement
 /// that changes nothing may come anywhere in it.
-pub(in crate::session) fn belongs_to_change<G: Gate>(
-    session: &mut Session<G>,
+pub(in crate::session) fn belongs_to_change(
+    change_tracker: &mut ChangeTracker,
     decision: &PostgresDecision,
+    gate: &impl Gate,
 ) -> bool {
-    if !session.follow_changes() {
+    if !change_tracker.follow_changes(gate) {
         return false;
     }
     let Some(statements) = digests(decision, None) else { return false };
@@ -107,26 +108,27 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
     let is_own = |one: &&ChangeProgress| {
         one.change.used.last().is_none_or(|last| (*last as usize) < one.now.next)
     };
-    let mut changes = session
-        .apart
-        .changes
+    let mut changes = change_tracker
         .begun
         .iter()
         .filter(runs_on_main_login)
         .filter(is_own)
-        .filter(|one| fits_settings(session, one, decision));
+        .filter(|one| fits_settings(change_tracker, one, decision, gate));
     if !has_place(&decision.facts) {
         return changes.any(|one| statements.iter().all(|it| one.lists(it)));
     }
     changes.any(|one| {
         one.place_of(&statements).is_some()
-            && one.stands_on(&session.gate.footing(&[decision], CatalogView::Here))
+            && one.stands_on(&gate.footing(&[decision], CatalogView::Here))
     })
 }
 
 /// Returns true if the session has run some, but not all, of a change that runs on the main login.
-pub(in crate::session) fn is_within_change<G: Gate>(session: &Session<G>) -> bool {
-    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login);
+pub(in crate::session) fn is_within_change(
+    change_tracker: &ChangeTracker,
+    gate: &impl Gate,
+) -> bool {
+    let mut changes = change_tracker.begun.iter().filter(runs_on_main_login);
     changes.any(|one| (1..one.change.statements.len()).contains(&one.now.next))
-        && !session.gate.approved_ahead().is_empty()
+        && !gate.approved_ahead().is_empty()
 }

@@ -33,20 +33,21 @@ pub(in crate::session) fn drops_no_data<G: Gate>(
     decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
 ) -> Option<bool> {
-    let Some(query) = session.gate.destroyed_data(decision).map(|it| it.data_query()) else {
+    let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
+    let Some(query) = gate.destroyed_data(decision).map(|it| it.data_query()) else {
         return Some(false);
     };
-    if session.freshness.probe.is_some() || !session.replies.drained(cx) {
+    if freshness.probe.is_some() || !protocol.replies.drained(cx) {
         return None;
     }
-    if session.replies.has_failed() {
+    if protocol.replies.has_failed() {
         return Some(false);
     }
-    let check = std::mem::take(&mut session.apart.changes.data_check);
+    let check = std::mem::take(&mut changes.data_check);
     if let Some(is_empty) = check.is_empty.filter(|_| check.query == query) {
         return Some(is_empty);
     }
-    probe::ask_for_data(session, &query, cx);
-    session.apart.changes.data_check.query = query;
+    probe::ask_for_data(freshness, &query, &mut protocol.replies, enforcer, cx);
+    changes.data_check.query = query;
     None
 }

@@ -11,8 +11,10 @@ use writ_model::{JointDigest, Timestamp};
 use crate::approval_support::DryRunRequest;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
+use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 
 /// The progress of a dry run.
@@ -35,7 +37,7 @@ pub(crate) enum DryRunStep {
 impl<G: Gate> Session<G> {
     /// Delivers the result of [`Effect::DryRun`]. Call [`Session::on_client`] afterwards.
     pub fn on_dry_run(&mut self, of: u64, result: DryRunResult, cx: &mut StepContext<'_>) {
-        if let Some(&DryRunStep::Running { number, started }) = self.apart.dry_run.as_deref()
+        if let Some(&DryRunStep::Running { number, started }) = self.changes.dry_run.as_deref()
             && number == of
         {
             let rows = result
@@ -47,7 +49,7 @@ impl<G: Gate> Session<G> {
                 cx.journal,
                 cx.now,
             );
-            self.apart.dry_run = Some(Box::new(DryRunStep::Done(result)));
+            self.changes.dry_run = Some(Box::new(DryRunStep::Done(result)));
         }
     }
 }
@@ -61,51 +63,52 @@ pub(crate) fn advance<G: Gate>(
     purpose: (JointDigest, bool),
     cx: &mut StepContext<'_>,
 ) -> Option<DryRunResult> {
-    let next = match session.apart.dry_run.take().map(|step| *step) {
+    let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
+    let next = match changes.dry_run.take().map(|step| *step) {
         Some(DryRunStep::Done(result)) => return Some(result),
-        None if has_open_transaction(session) => {
+        None if has_open_transaction(changes, protocol) => {
             return Some(DryRunResult::not_measured("the client has an open transaction"));
         }
         None => {
-            session.freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
             DryRunStep::Refreshing
         }
-        Some(DryRunStep::Refreshing) if !session.freshness.stale.awaiting_database => {
-            match record(session, decision, bind, purpose, cx) {
+        Some(DryRunStep::Refreshing) if !freshness.stale.awaiting_database => {
+            match record(changes, decision, bind, purpose, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
         }
-        Some(DryRunStep::Recording { seq, request })
-            if session.enforcer.recorder.is_durable(seq) =>
-        {
+        Some(DryRunStep::Recording { seq, request }) if enforcer.recorder.is_durable(seq) => {
             let number = request.number;
             cx.out.effects.push(Effect::DryRun(request));
             DryRunStep::Running { number, started: cx.now }
         }
         Some(unchanged) => unchanged,
     };
-    session.apart.dry_run = Some(Box::new(next));
+    changes.dry_run = Some(Box::new(next));
     None
 }
 
 /// Returns true if the statement may follow work that no other connection can see.
-fn has_open_transaction<G: Gate>(session: &Session<G>) -> bool {
-    session.replies.transaction != TransactionStatus::Idle
-        || session.apart.changes.has_run
-        || session.prepared.portals.values().any(|portal| portal.grant.is_some())
+fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bool {
+    protocol.replies.transaction != TransactionStatus::Idle
+        || changes.has_run
+        || protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
-fn record<G: Gate>(
-    session: &mut Session<G>,
+fn record(
+    changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
     (digest, is_recheck): (JointDigest, bool),
+    gate: &impl Gate,
+    enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
-    let obstacles = session.gate.check_dry_run(decision)?;
-    let (number, values) = (session.enforcer.recorder.next_number(), bind.unwrap_or_default());
+    let obstacles = gate.check_dry_run(decision)?;
+    let (number, values) = (enforcer.recorder.next_number(), bind.unwrap_or_default());
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
     let parts = IntentParts {
         number,
@@ -115,7 +118,7 @@ fn record<G: Gate>(
         values: bind,
         is_masked: decision.is_masked(),
     };
-    let seq = session.enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
+    let seq = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
     let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
     cx.out.effects.push(Effect::Sync(seq));
     let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
@@ -123,8 +126,8 @@ fn record<G: Gate>(
         sql: String::from_utf8_lossy(decision.sent()).into_owned(),
         bind: values.tail.to_vec(),
         types: (0..count).map(|index| values.type_at(index)).collect(),
-        names: std::sync::Arc::clone(session.gate.names()),
-        settings: session.apart.changes.otherwise.plain_statements(),
+        names: std::sync::Arc::clone(gate.names()),
+        settings: changes.otherwise.plain_statements(),
         number,
         digest,
         is_recheck,
@@ -134,26 +137,34 @@ fn record<G: Gate>(
 }
 
 /// Returns the sequence number of a dry run's intent, unless it is durable.
-pub(in crate::session) fn unrecorded_intent<G: Gate>(session: &Session<G>) -> Option<u64> {
-    match session.apart.dry_run.as_deref()? {
+pub(in crate::session) fn unrecorded_intent(
+    changes: &ChangeTracker,
+    enforcer: &PostgresEnforcer,
+) -> Option<u64> {
+    match changes.dry_run.as_deref()? {
         DryRunStep::Recording { seq, .. } => {
-            Some(*seq).filter(|seq| !session.enforcer.recorder.is_durable(*seq))
+            Some(*seq).filter(|seq| !enforcer.recorder.is_durable(*seq))
         }
         _ => None,
     }
 }
 
 /// Ends the dry run of a statement that is no longer held.
-pub(in crate::session) fn abandon<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
-    match session.apart.dry_run.take().map(|step| *step) {
-        Some(DryRunStep::Recording { request, .. }) => session
-            .enforcer
-            .recorder
-            .write_dry_run_outcome((request.number, cx.now), None, cx.journal, cx.now),
-        Some(DryRunStep::Running { number, started }) => session
-            .enforcer
-            .recorder
-            .write_dry_run_outcome((number, started), None, cx.journal, cx.now),
+pub(in crate::session) fn abandon(
+    changes: &mut ChangeTracker,
+    enforcer: &mut PostgresEnforcer,
+    cx: &mut StepContext<'_>,
+) {
+    match changes.dry_run.take().map(|step| *step) {
+        Some(DryRunStep::Recording { request, .. }) => enforcer.recorder.write_dry_run_outcome(
+            (request.number, cx.now),
+            None,
+            cx.journal,
+            cx.now,
+        ),
+        Some(DryRunStep::Running { number, started }) => {
+            enforcer.recorder.write_dry_run_outcome((number, started), None, cx.journal, cx.now)
+        }
         _ => {}
     }
 }

@@ -26,9 +26,10 @@ use crate::approver_view::approver_view;
 use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
 use crate::session::Session;
+use crate::session::approval::dry_run::DryRunStep;
 use crate::session::approval::template;
-use crate::session::login_change::routing;
-use crate::session::protocol::replies::TransactionStatus;
+use crate::session::login_change::{LoginState, routing};
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::wire::frame::BindParameters;
 
 /// The number of DDL statements to remember in case they belong to a change that the edge has not
@@ -60,6 +61,7 @@ pub(crate) struct ChangeTracker {
     /// The session settings that change the meaning of statements.
     pub(in crate::session) otherwise: MeaningfulSettings,
     pub(in crate::session) data_check: Box<super::deployment::DataCheck>,
+    pub(crate) dry_run: Option<Box<DryRunStep>>,
     /// The change and position assigned to the held statement.
     granted: Option<(ApprovalId, Range<usize>)>,
 }
@@ -111,67 +113,36 @@ impl ChangeTracker {
         self.begun.clear();
         self.ran = None;
     }
-}
-
-/// Settings that drivers send automatically. They do not prevent a session from running approved
-/// changes.
-const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
-
-impl<G: Gate> Session<G> {
-    /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
-    pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
-        let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
-        self.apart.changes.otherwise.note_startup(name, &text, OF_DRIVERS.contains(&name));
-    }
 
     /// Updates the session's progress through each available change. Returns true if there is one.
-    pub(crate) fn follow_changes(&mut self) -> bool {
-        self.apart.changes.follows = true;
-        let approved = self.gate.approved_ahead();
+    pub(crate) fn follow_changes(&mut self, gate: &impl Gate) -> bool {
+        self.follows = true;
+        let approved = gate.approved_ahead();
         if approved.is_empty() {
-            self.apart.changes.forget();
+            self.forget();
             return false;
         }
-        if let Some(ran) = self.apart.changes.ran.take() {
-            let now = self.gate.footing(&[&ran], CatalogView::Here);
-            let committed = std::mem::take(&mut self.apart.changes.committed);
-            let with_it = self.apart.changes.begun.iter_mut().filter(|one| one.has_ran);
+        if let Some(ran) = self.ran.take() {
+            let now = gate.footing(&[&ran], CatalogView::Here);
+            let committed = std::mem::take(&mut self.committed);
+            let with_it = self.begun.iter_mut().filter(|one| one.has_ran);
             with_it.for_each(|one| one.leave(&ran, &now, committed));
             if committed {
-                self.apart.changes.begun.iter_mut().for_each(ChangeProgress::keep);
+                self.begun.iter_mut().for_each(ChangeProgress::keep);
             }
         }
-        let early = std::mem::take(&mut self.apart.changes.early);
-        let mut before = std::mem::take(&mut self.apart.changes.begun);
+        let early = std::mem::take(&mut self.early);
+        let mut before = std::mem::take(&mut self.begun);
         for change in approved.into_iter().rev() {
             let known = before.iter().position(|one| one.change.id == change.id);
             let known = known.map(|at| before.swap_remove(at));
-            self.apart.changes.begun.push(match known {
+            self.begun.push(match known {
                 Some(known) => known.with(change),
-                None => self.begin(change, &early),
+                None => begin(gate, change, &early),
             });
         }
-        self.apart.changes.early = early;
+        self.early = early;
         true
-    }
-
-    /// Computes the session's progress through a change that the edge has just received.
-    fn begin(
-        &self,
-        change: Arc<ApprovedChange>,
-        early: &VecDeque<(Timestamp, Arc<PostgresDecision>)>,
-    ) -> ChangeProgress {
-        let usable_until = change.usable_until;
-        let mut begun = ChangeProgress::new(change);
-        // Statements that ran before the approval do not count. A backup that they made may be
-        // outdated.
-        for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
-            let Some(statements) = digests(ran, None) else { continue };
-            let Some(place) = begun.place_of(&statements) else { continue };
-            begun.leave(ran, &self.gate.footing(&[ran], CatalogView::Here), true);
-            begun.now.next = place.end;
-        }
-        begun
     }
 
     /// Returns the pre-approved change and position that cover a held statement, if any.
@@ -179,61 +150,42 @@ impl<G: Gate> Session<G> {
         &mut self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
+        gate: &impl Gate,
     ) -> Option<(ApprovalId, Range<usize>)> {
-        if !self.follow_changes() {
+        if !self.follow_changes(gate) {
             return None;
         }
         let statements = digests(decision, bind)?;
-        let now = self.gate.footing(&[decision], CatalogView::Here);
-        self.apart.changes.begun.iter().find_map(|one| {
+        let now = gate.footing(&[decision], CatalogView::Here);
+        self.begun.iter().find_map(|one| {
             let place = one
                 .place_of(&statements)
-                .filter(|_| one.stands_on(&now) && fits_settings(self, one, decision))?;
+                .filter(|_| one.stands_on(&now) && fits_settings(self, one, decision, gate))?;
             let is_covered = one.was_held_so(&statements, &decision.policy.rules);
             is_covered.then(|| (one.change.id.clone(), place))
         })
     }
 
-    /// Chooses the kind of approval to request for a held statement, and completes the content
-    /// shown to approvers.
-    pub(crate) fn purpose(
-        &mut self,
-        decision: &PostgresDecision,
-        bind: Option<BindParameters<'_>>,
-        shown: &mut ApproverView,
-    ) -> ApprovalPurpose {
-        self.apart.changes.granted = self.place_in_change(decision, bind);
-        if let Some((change, places)) = &self.apart.changes.granted
-            && let Ok(place) = u32::try_from(places.start)
-        {
-            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
-            return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
-        }
-        match template::covering(self, decision, bind) {
-            Some(template) => ApprovalPurpose::Template(template),
-            None => self.wait_or_leave(decision, bind, shown),
-        }
-    }
-
     /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
     pub(crate) fn wait_or_leave(
-        &mut self,
+        &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        login: &LoginState,
     ) -> ApprovalPurpose {
-        let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
+        let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
         // If the transaction has to run again on the main login, all of its statements need the approval.
-        let (whole, cannot_wait) = routing::transaction_to_approve(self, decision);
+        let (whole, cannot_wait) = routing::transaction_to_approve(login, decision);
         // A deployment ends when its tool fails, so it could not run the transaction again.
-        if self.gate.deployment().is_some()
-            || (!cannot_wait && (!begun || !self.apart.changes.locks))
-        {
+        if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.locks)) {
             return ApprovalPurpose::Waits;
         }
         let on_main = whole.is_some();
-        let defined = whole.unwrap_or_else(|| self.apart.changes.defined.clone());
+        let defined = whole.unwrap_or_else(|| self.defined.clone());
         let mut decisions: Vec<&PostgresDecision> =
             defined.iter().map(|decision| &**decision).collect();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
@@ -254,15 +206,15 @@ impl<G: Gate> Session<G> {
         held.extend(held_with(&found, &decision.policy));
         statements.extend(found);
         held.extend(on_main.then(on_main_login));
-        held.extend(self.apart.changes.otherwise.digest().as_ref().map(listed));
+        held.extend(self.otherwise.digest().as_ref().map(listed));
         decisions.push(decision);
-        let mut footing = self.gate.footing(&decisions, CatalogView::Everywhere);
+        let mut footing = gate.footing(&decisions, CatalogView::Everywhere);
         footing.things.extend(held);
         let footing = footing.digests();
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
             return ApprovalPurpose::Waits;
         }
-        shown.statement.insert_str(self.apart.changes.otherwise.shown().len(), &before);
+        shown.statement.insert_str(self.otherwise.shown().len(), &before);
         ApprovalPurpose::Ahead(Box::new(PreApproval {
             statements: DigestList(statements),
             footing,
@@ -270,27 +222,32 @@ impl<G: Gate> Session<G> {
     }
 
     /// Tracks a statement that is being forwarded.
-    pub(crate) fn note_change(&mut self, decision: &Arc<PostgresDecision>, now: Timestamp) {
+    pub(crate) fn note_change(
+        &mut self,
+        decision: &Arc<PostgresDecision>,
+        now: Timestamp,
+        gate: &impl Gate,
+    ) {
         let facts = &decision.facts;
-        self.apart.changes.follows = true;
-        self.apart.changes.has_run = true;
+        self.follows = true;
+        self.has_run = true;
         if facts.session.contains(&SessionEffect::Undo) {
-            self.apart.changes.note_undone();
+            self.note_undone();
         }
-        self.apart.changes.locks = self.apart.changes.locks || stops_others(facts);
-        self.apart.changes.otherwise.note_text(facts, &decision.text);
+        self.locks = self.locks || stops_others(facts);
+        self.otherwise.note_text(facts, &decision.text);
         if !has_place(facts) {
             return;
         }
         let defines = facts.session.contains(&SessionEffect::Definitions);
         let held = matches!(decision.policy.verdict, Verdict::Hold(_));
-        if (defines || held) && self.apart.changes.defined.len() <= STATEMENTS_MAX {
-            self.apart.changes.defined.push(Arc::clone(decision));
+        if (defines || held) && self.defined.len() <= STATEMENTS_MAX {
+            self.defined.push(Arc::clone(decision));
         }
-        let granted = self.apart.changes.granted.take().filter(|_| held);
-        let knows_changes = self.follow_changes();
+        let granted = self.granted.take().filter(|_| held);
+        let knows_changes = self.follow_changes(gate);
         if defines && !held {
-            let early = &mut self.apart.changes.early;
+            let early = &mut self.early;
             if early.len() >= EARLY_MAX {
                 early.pop_front();
             }
@@ -300,8 +257,8 @@ impl<G: Gate> Session<G> {
             return;
         }
         let Some(statements) = digests(decision, None) else { return };
-        let now = self.gate.footing(&[decision], CatalogView::Here);
-        for one in &mut self.apart.changes.begun {
+        let now = gate.footing(&[decision], CatalogView::Here);
+        for one in &mut self.begun {
             let place = match &granted {
                 Some((change, place)) if *change == one.change.id => Some(place.clone()),
                 _ => one.place_of(&statements).filter(|_| one.stands_on(&now)),
@@ -309,188 +266,247 @@ impl<G: Gate> Session<G> {
             one.has_ran = place.is_some();
             one.now.next = place.map_or(one.now.next, |place| place.end);
         }
-        self.apart.changes.ran = defines.then(|| Arc::clone(decision));
+        self.ran = defines.then(|| Arc::clone(decision));
     }
 }
 
+/// Settings that drivers send automatically. They do not prevent a session from running approved
+/// changes.
+const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
+
 impl<G: Gate> Session<G> {
-    /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
-    /// that the objects created by earlier statements exist.
-    pub(crate) fn judge_change(
+    /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
+    pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
+        let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
+        self.changes.otherwise.note_startup(name, &text, OF_DRIVERS.contains(&name));
+    }
+
+    /// Chooses the kind of approval to request for a held statement, and completes the content
+    /// shown to approvers.
+    pub(crate) fn purpose(
         &mut self,
-        file: &str,
-        now: Timestamp,
-    ) -> Result<ChangeSubmission, DiagnosticMessage> {
-        let refused =
-            |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
-        let written = writ_sql::written(file).map_err(|why| {
-            let next = "send plain SQL; psql meta-commands are not supported";
-            DiagnosticMessage::error(
-                sqlstate::SYNTAX_ERROR,
-                format!("could not parse the change: {why}"),
-                next,
-            )
-        })?;
-        let mut decisions: Vec<Arc<PostgresDecision>> = Vec::with_capacity(written.len());
-        let mut terms: Option<HoldTerms> = None;
-        let mut rules: Vec<String> = Vec::new();
-        let (mut statements, mut held) = (Vec::new(), Vec::new());
-        let mut defines = false;
-        for (number, one) in written.iter().enumerate() {
-            let text = file.get(one.range.clone()).unwrap_or_default();
-            let decision = self.gate.rule(text.as_bytes(), now);
-            let policy = match (&decision.policy.verdict, defines) {
-                (Verdict::Deny(_), true) => self.gate.once_defined(&decision),
-                _ => Decision::clone(&decision.policy),
-            };
-            match &policy.verdict {
-                Verdict::Allow => {}
-                Verdict::Hold(of_one) => {
-                    add_terms(&mut terms, of_one.clone());
-                    rules.extend(policy.rules.iter().map(ToString::to_string));
-                }
-                Verdict::Deny(denial) => {
-                    let what = format!(
-                        "statement {} of the change would be refused: {}",
-                        number + 1,
-                        denial.reason
-                    );
-                    return Err(refused(what, &denial.next_step));
-                }
-            }
-            if let Some((why, next)) = self.why_not_ahead(&decision) {
-                return Err(refused(format!("statement {} of the change {why}", number + 1), next));
-            }
-            defines |= decision.facts.session.contains(&SessionEffect::Definitions);
-            let digest = statement(&one.words, &[], &[]);
-            held.extend(held_with(&[digest], &policy));
-            if changes_rows(&decision.facts) {
-                // A tool may send the whole transaction as one query string, whose rows cannot be counted.
-                let framed = self.gate.rule(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
-                held.extend(held_with(&[digest], &self.gate.once_defined(&framed)));
-            }
-            match has_place(&decision.facts) {
-                true => statements.push(digest),
-                // A listed statement may run any number of times.
-                false if policy.verdict != Verdict::Allow => {}
-                false => held.push(listed(&digest)),
-            }
-            decisions.push(decision);
+        decision: &PostgresDecision,
+        bind: Option<BindParameters<'_>>,
+        shown: &mut ApproverView,
+    ) -> ApprovalPurpose {
+        self.changes.granted = self.changes.place_in_change(decision, bind, &self.gate);
+        if let Some((change, places)) = &self.changes.granted
+            && let Ok(place) = u32::try_from(places.start)
+        {
+            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
-        let Some(terms) = terms else {
-            let what = "nothing in the change needs an approval".to_owned();
-            return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
+        match template::covering(&self.changes, decision, bind, &self.gate, &self.enforcer) {
+            Some(template) => ApprovalPurpose::Template(template),
+            None => self.changes.wait_or_leave(
+                decision,
+                bind,
+                shown,
+                &self.gate,
+                &self.protocol.replies,
+                &self.login,
+            ),
+        }
+    }
+}
+
+/// Computes the session's progress through a change that the edge has just received.
+fn begin(
+    gate: &impl Gate,
+    change: Arc<ApprovedChange>,
+    early: &VecDeque<(Timestamp, Arc<PostgresDecision>)>,
+) -> ChangeProgress {
+    let usable_until = change.usable_until;
+    let mut begun = ChangeProgress::new(change);
+    // Statements that ran before the approval do not count. A backup that they made may be
+    // outdated.
+    for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
+        let Some(statements) = digests(ran, None) else { continue };
+        let Some(place) = begun.place_of(&statements) else { continue };
+        begun.leave(ran, &gate.footing(&[ran], CatalogView::Here), true);
+        begun.now.next = place.end;
+    }
+    begun
+}
+
+/// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
+/// that the objects created by earlier statements exist.
+pub(crate) fn judge_change(
+    gate: &mut impl Gate,
+    file: &str,
+    now: Timestamp,
+    login: &LoginState,
+) -> Result<ChangeSubmission, DiagnosticMessage> {
+    let refused =
+        |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
+    let written = writ_sql::written(file).map_err(|why| {
+        let next = "send plain SQL; psql meta-commands are not supported";
+        DiagnosticMessage::error(
+            sqlstate::SYNTAX_ERROR,
+            format!("could not parse the change: {why}"),
+            next,
+        )
+    })?;
+    let mut decisions: Vec<Arc<PostgresDecision>> = Vec::with_capacity(written.len());
+    let mut terms: Option<HoldTerms> = None;
+    let mut rules: Vec<String> = Vec::new();
+    let (mut statements, mut held) = (Vec::new(), Vec::new());
+    let mut defines = false;
+    for (number, one) in written.iter().enumerate() {
+        let text = file.get(one.range.clone()).unwrap_or_default();
+        let decision = gate.rule(text.as_bytes(), now);
+        let policy = match (&decision.policy.verdict, defines) {
+            (Verdict::Deny(_), true) => gate.once_defined(&decision),
+            _ => Decision::clone(&decision.policy),
         };
-        self.whole_change(file, (statements, held), &decisions, terms, rules)
-    }
-
-    /// Returns the reason and a hint if a statement cannot be pre-approved.
-    fn why_not_ahead(&self, decision: &PostgresDecision) -> Option<(&'static str, &'static str)> {
-        let facts = &decision.facts;
-        let changes = has_place(facts);
-        // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
-        // can be pre-approved.
-        let alters = facts
-            .kinds
-            .iter()
-            .all(|kind| matches!(kind, StatementKind::Alter | StatementKind::AlterNew));
-        let defines =
-            (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
-        if changes && !defines && self.gate.reads_masked(facts) {
-            return Some((
-                "reads columns that are masked for you, and would change data based on the masked values",
-                "run it with `writ migrate`, whose sessions see the real values",
-            ));
-        }
-        if !facts.executes.is_empty() || !facts.cursors.is_empty() {
-            return Some((
-                "refers to a prepared statement or cursor by name",
-                "write out the SQL instead",
-            ));
-        }
-        if facts.parameters > 0 && facts.defined.code.is_empty() {
-            return Some((
-                "has parameters, whose values approvers cannot see",
-                "replace them with literal values",
-            ));
-        }
-        if facts.session.contains(&SessionEffect::Undo) {
-            return Some((
-                "rolls back earlier statements",
-                "remove the ROLLBACK; only statements that take effect can be approved",
-            ));
-        }
-        let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
-        if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session(facts) {
-            return Some((
-                "depends on settings of the session that runs it, which approvers cannot see",
-                "replace the settings with literal values",
-            ));
-        }
-        let means = facts.settings.iter().any(|name| is_meaningful(name));
-        if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
-            return Some((
-                "changes the meaning of later statements",
-                "remove it, and use schema-qualified names and literal values instead",
-            ));
-        }
-        None
-    }
-
-    /// Builds the pre-approval request for a change whose statements have been evaluated.
-    fn whole_change(
-        &self,
-        file: &str,
-        (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
-        decisions: &[Arc<PostgresDecision>],
-        terms: HoldTerms,
-        rules: Vec<String>,
-    ) -> Result<ChangeSubmission, DiagnosticMessage> {
-        let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
-        let mut footing = self.gate.footing(&all, CatalogView::Everywhere);
-        footing
-            .things
-            .extend(held.into_iter().chain(self.apart.login.is_some().then(on_main_login)));
-        let footing = footing.digests();
-        if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
-            let what = format!(
-                "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
-                statements.len(),
-                footing.0.len()
-            );
-            return Err(DiagnosticMessage::error(
-                sqlstate::TOO_LARGE,
-                what,
-                "split it into several requests",
-            ));
-        }
-        let shown = approver_view(file.as_bytes(), &[], BindParameters::default(), false);
-        if let Some(too_large) = shown.refusal() {
-            return Err(too_large);
-        }
-        let kinds: BTreeSet<_> =
-            all.iter().flat_map(|r| &r.facts.kinds).map(|kind| kind.as_str()).collect();
-        let rules: BTreeSet<_> = rules.into_iter().collect();
-        let mut touched: Vec<TouchedColumn> = Vec::new();
-        for column in all.iter().flat_map(|r| r.touched.iter()) {
-            if !touched.contains(column) {
-                touched.push(column.clone());
+        match &policy.verdict {
+            Verdict::Allow => {}
+            Verdict::Hold(of_one) => {
+                add_terms(&mut terms, of_one.clone());
+                rules.extend(policy.rules.iter().map(ToString::to_string));
+            }
+            Verdict::Deny(denial) => {
+                let what = format!(
+                    "statement {} of the change would be refused: {}",
+                    number + 1,
+                    denial.reason
+                );
+                return Err(refused(what, &denial.next_step));
             }
         }
-        Ok(ChangeSubmission {
-            purpose: ApprovalPurpose::Ahead(Box::new(PreApproval {
-                statements: DigestList(statements),
-                footing,
-            })),
-            impact: self.gate.impact(&all),
-            terms,
-            rules: rules.into_iter().collect(),
-            kinds: kinds.into_iter().collect(),
-            touched,
-            objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
-            shown,
-        })
+        if let Some((why, next)) = why_not_ahead(gate, &decision) {
+            return Err(refused(format!("statement {} of the change {why}", number + 1), next));
+        }
+        defines |= decision.facts.session.contains(&SessionEffect::Definitions);
+        let digest = statement(&one.words, &[], &[]);
+        held.extend(held_with(&[digest], &policy));
+        if changes_rows(&decision.facts) {
+            // A tool may send the whole transaction as one query string, whose rows cannot be counted.
+            let framed = gate.rule(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
+            held.extend(held_with(&[digest], &gate.once_defined(&framed)));
+        }
+        match has_place(&decision.facts) {
+            true => statements.push(digest),
+            // A listed statement may run any number of times.
+            false if policy.verdict != Verdict::Allow => {}
+            false => held.push(listed(&digest)),
+        }
+        decisions.push(decision);
     }
+    let Some(terms) = terms else {
+        let what = "nothing in the change needs an approval".to_owned();
+        return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
+    };
+    whole_change(gate, file, (statements, held), &decisions, terms, rules, login)
+}
+
+/// Returns the reason and a hint if a statement cannot be pre-approved.
+fn why_not_ahead(
+    gate: &impl Gate,
+    decision: &PostgresDecision,
+) -> Option<(&'static str, &'static str)> {
+    let facts = &decision.facts;
+    let changes = has_place(facts);
+    // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
+    // can be pre-approved.
+    let alters = facts
+        .kinds
+        .iter()
+        .all(|kind| matches!(kind, StatementKind::Alter | StatementKind::AlterNew));
+    let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
+    if changes && !defines && gate.reads_masked(facts) {
+        return Some((
+            "reads columns that are masked for you, and would change data based on the masked values",
+            "run it with `writ migrate`, whose sessions see the real values",
+        ));
+    }
+    if !facts.executes.is_empty() || !facts.cursors.is_empty() {
+        return Some((
+            "refers to a prepared statement or cursor by name",
+            "write out the SQL instead",
+        ));
+    }
+    if facts.parameters > 0 && facts.defined.code.is_empty() {
+        return Some((
+            "has parameters, whose values approvers cannot see",
+            "replace them with literal values",
+        ));
+    }
+    if facts.session.contains(&SessionEffect::Undo) {
+        return Some((
+            "rolls back earlier statements",
+            "remove the ROLLBACK; only statements that take effect can be approved",
+        ));
+    }
+    let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
+    if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session(facts) {
+        return Some((
+            "depends on settings of the session that runs it, which approvers cannot see",
+            "replace the settings with literal values",
+        ));
+    }
+    let means = facts.settings.iter().any(|name| is_meaningful(name));
+    if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
+        return Some((
+            "changes the meaning of later statements",
+            "remove it, and use schema-qualified names and literal values instead",
+        ));
+    }
+    None
+}
+
+/// Builds the pre-approval request for a change whose statements have been evaluated.
+fn whole_change(
+    gate: &impl Gate,
+    file: &str,
+    (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
+    decisions: &[Arc<PostgresDecision>],
+    terms: HoldTerms,
+    rules: Vec<String>,
+    login: &LoginState,
+) -> Result<ChangeSubmission, DiagnosticMessage> {
+    let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
+    let mut footing = gate.footing(&all, CatalogView::Everywhere);
+    footing.things.extend(held.into_iter().chain(login.limited.is_some().then(on_main_login)));
+    let footing = footing.digests();
+    if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
+        let what = format!(
+            "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
+            statements.len(),
+            footing.0.len()
+        );
+        return Err(DiagnosticMessage::error(
+            sqlstate::TOO_LARGE,
+            what,
+            "split it into several requests",
+        ));
+    }
+    let shown = approver_view(file.as_bytes(), &[], BindParameters::default(), false);
+    if let Some(too_large) = shown.refusal() {
+        return Err(too_large);
+    }
+    let kinds: BTreeSet<_> =
+        all.iter().flat_map(|r| &r.facts.kinds).map(|kind| kind.as_str()).collect();
+    let rules: BTreeSet<_> = rules.into_iter().collect();
+    let mut touched: Vec<TouchedColumn> = Vec::new();
+    for column in all.iter().flat_map(|r| r.touched.iter()) {
+        if !touched.contains(column) {
+            touched.push(column.clone());
+        }
+    }
+    Ok(ChangeSubmission {
+        purpose: ApprovalPurpose::Ahead(Box::new(PreApproval {
+            statements: DigestList(statements),
+            footing,
+        })),
+        impact: gate.impact(&all),
+        terms,
+        rules: rules.into_iter().collect(),
+        kinds: kinds.into_iter().collect(),
+        touched,
+        objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
+        shown,
+    })
 }
 
 /// Returns true if a statement stores masked values, or uses them to select the rows to change.

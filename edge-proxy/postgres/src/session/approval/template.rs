@@ -13,7 +13,8 @@ use writ_model::{
 use super::settings::reads_session;
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::Session;
+use crate::session::PostgresEnforcer;
+use crate::session::approval::pre_approval::ChangeTracker;
 use crate::wire::frame::BindParameters;
 
 /// The group that approves a template whose statement no rule holds for its proposer.
@@ -35,38 +36,33 @@ fn can_be_template(facts: &StatementFacts) -> bool {
 
 /// Returns the template under which a held statement may run. A statement that has just exceeded
 /// its template's row limit gets none, so that people can approve it.
-pub(crate) fn covering<G: Gate>(
-    session: &Session<G>,
+pub(crate) fn covering(
+    changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
+    gate: &impl Gate,
+    enforcer: &PostgresEnforcer,
 ) -> Option<Arc<ApprovedTemplate>> {
     let may_match = matches!(&decision.policy.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
         && can_be_template(&decision.facts)
-        && session
-            .apart
-            .changes
-            .otherwise
-            .keep_meaning(decision, bind, || session.gate.may_use_time(decision))
-        && !session
-            .enforcer
-            .admission
-            .approved
-            .has_exceeded(decision, bind.unwrap_or_default().tail);
-    may_match.then(|| session.gate.matching_template(decision))?
+        && changes.otherwise.keep_meaning(decision, bind, || gate.may_use_time(decision))
+        && !enforcer.admission.approved.has_exceeded(decision, bind.unwrap_or_default().tail);
+    may_match.then(|| gate.matching_template(decision))?
 }
 
 /// Checks a proposed template. Its approvers are those that its statement would need.
-pub(crate) fn judge<G: Gate>(
-    session: &mut Session<G>,
+pub(crate) fn judge(
+    gate: &mut impl Gate,
     json: &str,
     now: Timestamp,
+    enforcer: &PostgresEnforcer,
 ) -> Result<ChangeSubmission, DiagnosticMessage> {
     let refused =
         |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
     let invalid = |why: String| {
         refused(format!("invalid template: {why}"), "correct the file, and propose it again")
     };
-    if session.enforcer.recorder.profile().principal.kind() == PrincipalKind::Agent {
+    if enforcer.recorder.profile().principal.kind() == PrincipalKind::Agent {
         return Err(refused(
             "an agent cannot propose a template".to_owned(),
             "ask the person you act for",
@@ -77,7 +73,7 @@ pub(crate) fn judge<G: Gate>(
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.refusal().map_or(Ok(()), Err)?;
     template.check().map_err(invalid)?;
-    let decision = session.gate.rule(sql.as_bytes(), now);
+    let decision = gate.rule(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
             return Err(refused(
@@ -104,7 +100,7 @@ pub(crate) fn judge<G: Gate>(
         return Err(invalid(why.to_owned()));
     }
     writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
-    session.gate.bind_template(&sql, &mut template);
+    gate.bind_template(&sql, &mut template);
     let statements = DigestList(vec![crate::pre_approval::statement(&sql, &[], &[])]);
     let ahead = Box::new(PreApproval { statements, footing: DigestList::default() });
     Ok(ChangeSubmission {
@@ -112,7 +108,7 @@ pub(crate) fn judge<G: Gate>(
         kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
         touched: decision.touched.to_vec(),
         objects: decision.facts.changed_objects().collect(),
-        impact: session.gate.impact(&[&decision]),
+        impact: gate.impact(&[&decision]),
         terms,
         rules,
         shown,

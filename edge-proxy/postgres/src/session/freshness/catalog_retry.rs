@@ -7,7 +7,7 @@ use writ_model::{OpaqueReason, Verdict};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::{Session, StatementDecider, StepContext};
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
 const LOOKED_MAX: usize = 8;
@@ -36,7 +36,7 @@ fn may_be_outdated(decision: &PostgresDecision) -> bool {
     refused && !opaque.is_empty() && opaque.iter().all(by_names)
 }
 
-impl<G: Gate> Session<G> {
+impl<G: Gate> StatementDecider<'_, G> {
     /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
     /// statement must wait for it.
     pub(crate) fn look_again(
@@ -45,26 +45,27 @@ impl<G: Gate> Session<G> {
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> bool {
+        let Session { protocol, freshness, .. } = self.session;
         if !may_be_outdated(decision)
-            || self.replies.transaction == TransactionStatus::Failed
-            || self.replies.skipping
+            || protocol.replies.transaction == TransactionStatus::Failed
+            || protocol.replies.skipping
         {
             return false;
         }
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
-        let looked = &mut self.freshness.looked.get_or_insert_default().texts;
+        let looked = &mut freshness.looked.get_or_insert_default().texts;
         if looked.iter().any(|before| **before == *text) || looked.len() >= LOOKED_MAX {
             return false;
         }
         looked.push(text.into());
-        if self.freshness.stale.catalog_in_transaction {
+        if freshness.stale.catalog_in_transaction {
             // This session uses a session-local catalog, which must be read again to see other
             // sessions' DDL.
-            self.freshness.stale.catalog = true;
+            freshness.stale.catalog = true;
             let _ = self.ready_to_rule(None, cx);
         } else {
-            self.freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         true

@@ -17,10 +17,13 @@ use crate::gate::{CatalogFreshness, CatalogView, Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::pre_approval::DependencyDigests;
 use crate::session::compact_timestamp::CompactTimestamp;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::limits::metering::ends_transactions;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{PostgresEnforcer, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan};
 use crate::wire::write::DiagnosticFrame;
 
@@ -92,6 +95,79 @@ impl DdlRaceDetector {
     pub(crate) fn is_late(&self) -> bool {
         self.is_late
     }
+
+    #[inline]
+    fn definitions(&self, gate: &impl Gate) -> CatalogFreshness {
+        gate.definitions(self.redefines == OwnDdlState::Ending)
+    }
+
+    /// Records that the catalog check failed, so the withheld result cannot be validated.
+    pub(crate) fn note_unread(&mut self) {
+        self.unread = self.stage == ReplyHandling::Looking;
+    }
+
+    /// Records that the gate has loaded a newer configuration.
+    #[cold]
+    pub(crate) fn note_refreshed(&mut self, replies: &ReplyTracker) {
+        self.refreshed |= !replies.pending.is_empty();
+    }
+
+    #[inline]
+    fn pass_on(&mut self) {
+        self.looked &= !self.begins;
+        self.begins = false;
+    }
+
+    /// Returns true if replies are neither withheld nor dropped.
+    #[inline]
+    pub(crate) fn passes_answer(&self) -> bool {
+        self.stage == ReplyHandling::Pass
+    }
+
+    /// Returns true if replies are being dropped.
+    #[inline]
+    pub(crate) fn drops_answer(&self) -> bool {
+        self.stage == ReplyHandling::Dropping
+    }
+
+    /// Records that a forwarded statement runs code that can resolve names at any time.
+    #[inline]
+    pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
+        self.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
+    }
+
+    /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
+    pub(crate) fn note_redefinition(
+        &mut self,
+        decision: &PostgresDecision,
+        ends: bool,
+        cx: &mut StepContext<'_>,
+    ) {
+        if self.redefines == OwnDdlState::No && decision.facts.redefines() {
+            self.redefines = OwnDdlState::Open;
+        }
+        if ends {
+            self.may_redefine(cx);
+        }
+    }
+
+    /// Records a message that may end the transaction. If the transaction has DDL, other sessions
+    /// check their results from now on.
+    pub(crate) fn may_redefine(&mut self, cx: &mut StepContext<'_>) {
+        if self.redefines == OwnDdlState::Open {
+            self.redefines = OwnDdlState::Ending;
+            cx.out.effects.push(Effect::Redefining);
+        }
+    }
+
+    /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
+    /// either committed or gone.
+    pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut StepContext<'_>) {
+        if self.redefines == OwnDdlState::Ending {
+            self.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
+            cx.out.effects.push(Effect::Redefined);
+        }
+    }
 }
 
 /// A cache of the hashes of RowDescriptions that have no masked columns.
@@ -105,35 +181,30 @@ pub(crate) struct CheckedDescriptions {
 }
 
 impl<G: Gate> Session<G> {
-    /// Records that a statement message is being forwarded.
-    #[inline]
-    pub(crate) fn note_sent(&mut self, now: Timestamp) {
-        self.ddl_race.begins = true;
-        if self.replies.pending.is_empty() {
-            let now = CompactTimestamp::at(now);
-            self.ddl_race.good_at = now;
-            (self.ddl_race.is_late, self.ddl_race.refreshed) = (false, false);
-            self.ddl_race.has_lost_race = false;
-            if self.replies.transaction == TransactionStatus::Idle {
-                self.freshness.begun = now;
-            }
-        }
+    /// Returns true if a result is withheld for a catalog check. It may contain the server's final
+    /// error, so the caller must not report a closed upstream connection until the check ends.
+    #[must_use]
+    pub fn keeps_answer(&self) -> bool {
+        self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
+}
 
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Records that a statement has completed. If another one follows, the server resolves its
     /// names only now, so its result may have to be withheld.
     #[inline]
     pub(crate) fn note_completed(&mut self, cx: &mut StepContext<'_>) {
-        let more = match self.replies.pending.front() {
+        let Session { protocol, freshness, .. } = self.session;
+        let more = match protocol.replies.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
             // Usually only the following Sync is pending.
             _ => {
-                let pending = &self.replies.pending;
+                let pending = &protocol.replies.pending;
                 pending.len() > 1 && pending.iter().any(|pending| pending.run().is_some())
             }
         };
         if more {
-            self.ddl_race.begins = true;
+            freshness.ddl_race.begins = true;
             let _ = self.keeps_back(&[], cx);
         }
     }
@@ -141,43 +212,23 @@ impl<G: Gate> Session<G> {
     /// Returns true if the server's `input` must be withheld.
     #[inline]
     pub(crate) fn keeps_back(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = self.ddl_race;
+        let Session { gate, freshness, .. } = self.session;
+        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = freshness.ddl_race;
         let decided = !(begins || is_late)
             || (good_at.until(cx.now) <= PROMPT
                 && !refreshed
-                && self.definitions() == CatalogFreshness::Known);
+                && freshness.ddl_race.definitions(gate) == CatalogFreshness::Known);
         if stage == ReplyHandling::Pass && decided {
-            self.pass_on();
+            freshness.ddl_race.pass_on();
             return false;
         }
         self.looks_first(input, cx)
     }
 
-    #[inline]
-    fn definitions(&self) -> CatalogFreshness {
-        self.gate.definitions(self.ddl_race.redefines == OwnDdlState::Ending)
-    }
-
-    /// Records that the catalog check failed, so the withheld result cannot be validated.
-    pub(crate) fn note_unread(&mut self) {
-        self.ddl_race.unread = self.ddl_race.stage == ReplyHandling::Looking;
-    }
-
-    /// Records that the gate has loaded a newer configuration.
-    #[cold]
-    pub(crate) fn note_refreshed(&mut self) {
-        self.ddl_race.refreshed |= !self.replies.pending.is_empty();
-    }
-
-    #[inline]
-    fn pass_on(&mut self) {
-        self.ddl_race.looked &= !self.ddl_race.begins;
-        self.ddl_race.begins = false;
-    }
-
     #[cold]
     fn looks_first(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        match self.ddl_race.stage {
+        let Session { gate, protocol, freshness, .. } = self.session;
+        match freshness.ddl_race.stage {
             ReplyHandling::Dropping => return false,
             ReplyHandling::Looking => return self.is_looking(input, cx),
             ReplyHandling::Pass => {}
@@ -186,86 +237,80 @@ impl<G: Gate> Session<G> {
             PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
             _ => false,
         };
-        let runs = self.replies.pending.iter().any(running);
-        let waited = self.ddl_race.good_at.until(cx.now);
-        let worth = waited > PROMPT
-            && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
+        let runs = protocol.replies.pending.iter().any(running);
+        let waited = freshness.ddl_race.good_at.until(cx.now);
+        let worth =
+            waited > PROMPT && waited.0 >= gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
         // Exclude the time spent on checks, or every statement in a long series would wait for one.
-        let looks_names_up = self.ddl_race.begins || self.ddl_race.is_late;
-        let is_slow = looks_names_up && waited.min(self.ddl_race.resumed_at.until(cx.now)) >= SLOW;
-        let definitions = self.definitions();
+        let looks_names_up = freshness.ddl_race.begins || freshness.ddl_race.is_late;
+        let is_slow =
+            looks_names_up && waited.min(freshness.ddl_race.resumed_at.until(cx.now)) >= SLOW;
+        let definitions = freshness.ddl_race.definitions(gate);
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
-        let unsettled = self.ddl_race.begins
+        let unsettled = freshness.ddl_race.begins
             && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let replaced = self.ddl_race.refreshed || definitions == CatalogFreshness::Replaced;
-        if !runs || !self.gate.hides_values() {
-            self.pass_on();
+        let replaced = freshness.ddl_race.refreshed || definitions == CatalogFreshness::Replaced;
+        if !runs || !gate.hides_values() {
+            freshness.ddl_race.pass_on();
             return false;
         }
         if worth || is_slow || unsettled {
-            self.look(cx);
+            freshness.look(cx);
             return true;
         }
         if replaced {
             // The catalog is current, but the statement may have been decided against an older one.
             return self.compare(input, cx);
         }
-        self.pass_on();
+        freshness.ddl_race.pass_on();
         false
-    }
-
-    fn look(&mut self, cx: &mut StepContext<'_>) {
-        // A reload that is already running may have started too early.
-        if !self.freshness.stale.awaiting_database {
-            self.ddl_race.stage = ReplyHandling::Looking;
-            self.ddl_race.good_at = CompactTimestamp::at(cx.now);
-            self.freshness.stale.awaiting_database = true;
-            cx.out.effects.push(Effect::RefreshDatabase);
-        }
     }
 
     /// Returns true while the result must still be withheld. Once the check has finished, discards
     /// a result that lost the race.
     fn is_looking(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        if self.freshness.stale.awaiting_database {
+        let Session { freshness, .. } = self.session;
+        if freshness.stale.awaiting_database {
             return true;
         }
-        self.ddl_race.stage = ReplyHandling::Pass;
-        self.ddl_race.resumed_at = CompactTimestamp::at(cx.now);
+        freshness.ddl_race.stage = ReplyHandling::Pass;
+        freshness.ddl_race.resumed_at = CompactTimestamp::at(cx.now);
         self.compare(input, cx)
     }
 
     /// Discards the result if the running statements' decisions no longer hold. Returns true if the
     /// session has ended.
     fn compare(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        self.pass_on();
-        self.ddl_race.looked = true;
+        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        freshness.ddl_race.pass_on();
+        freshness.ddl_race.looked = true;
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
                 Some(Arc::clone(&run.decision))
             }
             _ => None,
         };
-        let running: Vec<_> = self.replies.pending.iter().filter_map(running).collect();
+        let running: Vec<_> = protocol.replies.pending.iter().filter_map(running).collect();
         // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
-        let defines = self.freshness.stale.catalog_in_transaction;
-        let stood = defines.then(|| self.footing_of(&running));
-        if self.gate.refresh(cx.now).is_err() && commits_without_rows(self, &running) {
+        let defines = freshness.stale.catalog_in_transaction;
+        let stood = defines.then(|| footing_of(gate, &running));
+        if gate.refresh(cx.now).is_err() && commits_without_rows(protocol, &running, enforcer) {
             // E10: the revocation ends the session after this answer.
-            self.ddl_race.has_lost_race = true;
+            freshness.ddl_race.has_lost_race = true;
             return false;
         }
-        if !self.fresh(cx) {
+        if !self.session.fresh(cx) {
             return true;
         }
-        let unread = std::mem::take(&mut self.ddl_race.unread);
+        let Session { gate, protocol, freshness, .. } = self.session;
+        let unread = std::mem::take(&mut freshness.ddl_race.unread);
         let stands = match stood {
             _ if unread => false,
             // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
-            _ if matches!(&running[..], [one] if is_approved_ddl_under_locks(one) && !self.gate.calls_user_functions(one)) => {
+            _ if matches!(&running[..], [one] if is_approved_ddl_under_locks(one) && !gate.calls_user_functions(one)) => {
                 true
             }
             // The statement's own DDL changed its dependencies, and its only output is
@@ -273,82 +318,115 @@ impl<G: Gate> Session<G> {
             _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
                 true
             }
-            Some(before) => before == self.footing_of(&running),
-            None => running.iter().all(|decision| self.would_go_on(decision, cx)),
+            Some(before) => before == footing_of(gate, &running),
+            None => {
+                running.iter().all(|decision| would_go_on(gate, decision, &protocol.prepared, cx))
+            }
         };
-        self.ddl_race.refreshed = false;
-        if !stands && commits_without_rows(self, &running) {
+        freshness.ddl_race.refreshed = false;
+        if !stands && commits_without_rows(&self.session.protocol, &running, &self.session.enforcer)
+        {
             // E10: an error could not undo the change, whose effect the client can read anyway.
-            self.ddl_race.has_lost_race = true;
+            self.session.freshness.ddl_race.has_lost_race = true;
         } else if !stands {
             self.hide_answer(running.len() == 1, cx);
         }
-        self.ended.is_some()
-    }
-
-    fn footing_of(&self, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
-        let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
-        self.gate.footing(&running, CatalogView::Elsewhere)
-    }
-
-    /// Returns true if a statement in flight would now be sent with the same SQL and the same
-    /// screening.
-    fn would_go_on(&mut self, decision: &Arc<PostgresDecision>, cx: &StepContext<'_>) -> bool {
-        let texts = statements_run_by(self, decision);
-        let names = Arc::clone(self.gate.names());
-        texts.iter().all(|before| {
-            let now = self.gate.rule_as(before, &names, cx.now);
-            match now.policy.verdict {
-                // Rules may depend on the time, so a denial alone does not prove a race.
-                Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
-                Verdict::Allow | Verdict::Hold(_) => {
-                    now.sent() == before.sent() && now.screen == before.screen
-                }
-            }
-        })
+        self.session.ended.is_some()
     }
 
     /// Sends the client an error in place of the result. `alone` means that no other statement is
     /// pending.
     fn hide_answer(&mut self, alone: bool, cx: &mut StepContext<'_>) {
+        let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
         let lasts =
             |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.decision));
-        let lasts = self.replies.pending.iter().any(lasts);
-        if self.enforcer.usage.meter.is_some()
+        let lasts = protocol.replies.pending.iter().any(lasts);
+        if enforcer.usage.meter.is_some()
             && !lasts
-            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::run)
+            && let Some(run) = protocol.replies.pending.iter().find_map(PendingReply::run)
         {
             let error = ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
-            return self.cut_short(&CutoffReason::Engine(Box::new(error)), cx);
+            return protocol.replies.cut_short(
+                &CutoffReason::Engine(Box::new(error)),
+                &mut masking.guesses,
+                changes,
+                &mut enforcer.usage,
+                cx,
+            );
         }
         let begins =
             |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
-        let begins = self
+        let begins = protocol
             .replies
             .pending
             .iter()
             .filter_map(PendingReply::run)
             .any(|run| begins(&run.decision.facts));
-        let alone = alone && !begins && !self.replies.series.has_written;
-        if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
+        let alone = alone && !begins && !protocol.replies.series.has_written;
+        if !alone || lasts || protocol.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.
-            return self.end_with(
+            return self.session.end_with(
                 sqlstate::SERIALIZATION_FAILURE,
                 WHAT,
                 EndReason::Unavailable,
                 cx,
             );
         }
-        let front = self.replies.pending.iter_mut().find_map(|pending| match pending {
+        let front = protocol.replies.pending.iter_mut().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
             _ => None,
         });
         let Some(run) = front else { return };
         let message = ddl_race_error(&run.decision, false);
-        message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+        message.put_in(protocol.charset, b'E', &mut cx.out.to_client);
         run.refusal = Some(Box::new(message));
-        self.ddl_race.stage = ReplyHandling::Dropping;
+        freshness.ddl_race.stage = ReplyHandling::Dropping;
+    }
+
+    /// Returns true if a message is forwarded even while a result is dropped: a notification or
+    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
+    pub(crate) fn is_told(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
+        match tag {
+            b'Z' => self.session.freshness.ddl_race.stage = ReplyHandling::Pass,
+            // The server is waiting for COPY data, but the client was told that the statement
+            // failed.
+            b'G' => self.session.end_with(
+                sqlstate::SERIALIZATION_FAILURE,
+                WHAT,
+                EndReason::Unavailable,
+                cx,
+            ),
+            _ => {}
+        }
+        matches!(tag, b'Z' | b'A')
+    }
+}
+
+impl FreshnessTracker {
+    /// Records that a statement message is being forwarded.
+    #[inline]
+    pub(crate) fn note_sent(&mut self, now: Timestamp, replies: &ReplyTracker) {
+        self.ddl_race.begins = true;
+        if replies.pending.is_empty() {
+            let now = CompactTimestamp::at(now);
+            self.ddl_race.good_at = now;
+            (self.ddl_race.is_late, self.ddl_race.refreshed) = (false, false);
+            self.ddl_race.has_lost_race = false;
+            if replies.transaction == TransactionStatus::Idle {
+                self.begun = now;
+            }
+        }
+    }
+
+    fn look(&mut self, cx: &mut StepContext<'_>) {
+        // A reload that is already running may have started too early.
+        if !self.stale.awaiting_database {
+            self.ddl_race.stage = ReplyHandling::Looking;
+            self.ddl_race.good_at = CompactTimestamp::at(cx.now);
+            self.stale.awaiting_database = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
     }
 
     /// Returns true, and starts a catalog check, if a RowDescription refers to a masked or unknown
@@ -359,6 +437,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         header: FrameHeader,
         rest: &[u8],
+        gate: &impl Gate,
         cx: &mut StepContext<'_>,
     ) -> bool {
         if header.tag != b'T' {
@@ -366,150 +445,112 @@ impl<G: Gate> Session<G> {
         }
         let Some(whole) = rest.get(..header.total) else { return false };
         let body = frame::body(whole);
-        let known = self.apart.described.as_deref();
-        !known.is_some_and(|known| known.has(body, self.gate.stamp()))
-            && self.describes_another(body, cx)
+        let known = self.described.as_deref();
+        !known.is_some_and(|known| known.has(body, gate.stamp()))
+            && self.describes_another(body, gate, cx)
     }
 
     #[cold]
-    fn describes_another(&mut self, body: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let defines = self.freshness.stale.catalog_in_transaction;
-        if !self.ddl_race.looked
-            && !defines
-            && self.gate.hides_values()
-            && self.gate.hides_described(body)
-        {
+    fn describes_another(
+        &mut self,
+        body: &[u8],
+        gate: &impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let defines = self.stale.catalog_in_transaction;
+        if !self.ddl_race.looked && !defines && gate.hides_values() && gate.hides_described(body) {
             self.look(cx);
             return true;
         }
-        let stamp = self.gate.stamp();
-        let known = self.apart.described.take().filter(|known| known.stamp == stamp);
+        let stamp = gate.stamp();
+        let known = self.described.take().filter(|known| known.stamp == stamp);
         let mut known = known.unwrap_or_else(|| CheckedDescriptions::new(stamp));
         known.note(body);
-        self.apart.described = Some(known);
+        self.described = Some(known);
         false
-    }
-
-    /// Returns true if a result is withheld for a catalog check. It may contain the server's final
-    /// error, so the caller must not report a closed upstream connection until the check ends.
-    #[must_use]
-    pub fn keeps_answer(&self) -> bool {
-        self.ddl_race.stage == ReplyHandling::Looking
-    }
-
-    /// Returns true if replies are neither withheld nor dropped.
-    #[inline]
-    pub(crate) fn passes_answer(&self) -> bool {
-        self.ddl_race.stage == ReplyHandling::Pass
-    }
-
-    /// Returns true if replies are being dropped.
-    #[inline]
-    pub(crate) fn drops_answer(&self) -> bool {
-        self.ddl_race.stage == ReplyHandling::Dropping
-    }
-
-    /// Returns true if a message is forwarded even while a result is dropped: a notification or
-    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
-    pub(crate) fn is_told(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
-        match tag {
-            b'Z' => self.ddl_race.stage = ReplyHandling::Pass,
-            // The server is waiting for COPY data, but the client was told that the statement
-            // failed.
-            b'G' => {
-                self.end_with(sqlstate::SERIALIZATION_FAILURE, WHAT, EndReason::Unavailable, cx)
-            }
-            _ => {}
-        }
-        matches!(tag, b'Z' | b'A')
-    }
-
-    /// Records that a forwarded statement runs code that can resolve names at any time.
-    #[inline]
-    pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
-        self.ddl_race.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
-    }
-
-    /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
-    pub(crate) fn note_redefinition(
-        &mut self,
-        decision: &PostgresDecision,
-        ends: bool,
-        cx: &mut StepContext<'_>,
-    ) {
-        if self.ddl_race.redefines == OwnDdlState::No && decision.facts.redefines() {
-            self.ddl_race.redefines = OwnDdlState::Open;
-        }
-        if ends {
-            self.may_redefine(cx);
-        }
-    }
-
-    /// Records a message that may end the transaction. If the transaction has DDL, other sessions
-    /// check their results from now on.
-    pub(crate) fn may_redefine(&mut self, cx: &mut StepContext<'_>) {
-        if self.ddl_race.redefines == OwnDdlState::Open {
-            self.ddl_race.redefines = OwnDdlState::Ending;
-            cx.out.effects.push(Effect::Redefining);
-        }
-    }
-
-    /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
-    /// either committed or gone.
-    pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut StepContext<'_>) {
-        if self.ddl_race.redefines == OwnDdlState::Ending {
-            self.ddl_race.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
-            cx.out.effects.push(Effect::Redefined);
-        }
     }
 
     /// Returns true if the catalog is current enough to decide on. Otherwise starts a reload.
     #[inline]
-    pub(crate) fn is_defined(&mut self, cx: &mut StepContext<'_>) -> bool {
-        !self.gate.is_outdated() || self.is_defined_for_it(cx)
+    pub(crate) fn is_defined(&mut self, gate: &impl Gate, cx: &mut StepContext<'_>) -> bool {
+        !gate.is_outdated() || self.is_defined_for_it(gate, cx)
     }
 
     #[cold]
-    fn is_defined_for_it(&mut self, cx: &mut StepContext<'_>) -> bool {
-        if !self.gate.hides_values() {
+    fn is_defined_for_it(&mut self, gate: &impl Gate, cx: &mut StepContext<'_>) -> bool {
+        if !gate.hides_values() {
             return true;
         }
-        if !self.freshness.stale.awaiting_database {
-            self.freshness.stale.awaiting_database = true;
+        if !self.stale.awaiting_database {
+            self.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         false
     }
 }
 
+fn footing_of(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
+    let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
+    gate.footing(&running, CatalogView::Elsewhere)
+}
+
+/// Returns true if a statement in flight would now be sent with the same SQL and the same
+/// screening.
+fn would_go_on(
+    gate: &mut impl Gate,
+    decision: &Arc<PostgresDecision>,
+    prepared: &PreparedNames,
+    cx: &StepContext<'_>,
+) -> bool {
+    let texts = statements_run_by(prepared, decision);
+    let names = Arc::clone(gate.names());
+    texts.iter().all(|before| {
+        let now = gate.rule_as(before, &names, cx.now);
+        match now.policy.verdict {
+            // Rules may depend on the time, so a denial alone does not prove a race.
+            Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
+            Verdict::Allow | Verdict::Hold(_) => {
+                now.sent() == before.sent() && now.screen == before.screen
+            }
+        }
+    })
+}
+
 /// Returns the prepared statements that an EXECUTE runs, or else the statement itself.
-pub(in crate::session) fn statements_run_by<G: Gate>(
-    session: &Session<G>,
+pub(in crate::session) fn statements_run_by(
+    prepared: &PreparedNames,
     decision: &Arc<PostgresDecision>,
 ) -> Vec<Arc<PostgresDecision>> {
     let mut all = Vec::new();
     for name in decision.facts.executes.iter().map(String::as_bytes) {
-        all.extend(session.prepared.by_sql.get(name).into_iter().flatten().cloned());
-        all.extend(session.prepared.statements.get(name).map(|it| Arc::clone(&it.decision)));
+        all.extend(prepared.by_sql.get(name).into_iter().flatten().cloned());
+        all.extend(prepared.statements.get(name).map(|it| Arc::clone(&it.decision)));
     }
     if all.is_empty() { vec![Arc::clone(decision)] } else { all }
 }
 
 /// Returns true if these statements change something that the edge cannot roll back, and return no rows.
-fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<PostgresDecision>]) -> bool {
+fn commits_without_rows(
+    protocol: &ProtocolState,
+    running: &[Arc<PostgresDecision>],
+    enforcer: &PostgresEnforcer,
+) -> bool {
     let ends = |it: &Arc<PostgresDecision>| {
         it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
     };
     let is_limited = |it: &Arc<PostgresDecision>| {
-        it.policy.limits.rows_affected_max.is_some() || session.enforcer.has_approved_limit(it)
+        it.policy.limits.rows_affected_max.is_some() || enforcer.has_approved_limit(it)
     };
-    let can_undo = session.replies.transaction == TransactionStatus::Open
-        || (session.enforcer.usage.meter.is_some() && running.iter().any(is_limited));
+    let can_undo = protocol.replies.transaction == TransactionStatus::Open
+        || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
     let is_silent = |it: &Arc<PostgresDecision>| {
         !outlives_undo(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
-        && running.iter().flat_map(|it| statements_run_by(session, it)).all(|it| is_silent(&it))
+        && running
+            .iter()
+            .flat_map(|it| statements_run_by(&protocol.prepared, it))
+            .all(|it| is_silent(&it))
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.

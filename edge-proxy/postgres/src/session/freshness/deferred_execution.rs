@@ -13,23 +13,13 @@ use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
+use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::bound_settings;
-use crate::session::protocol::prepared_names::Portal;
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::prepared_names::{Portal, PreparedNames};
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{Session, StatementDecider, StepContext};
 
-impl<G: Gate> Session<G> {
-    /// Returns true if a portal resolves some names only when it runs.
-    pub(crate) fn looks_up_late(&mut self, portal: &[u8]) -> bool {
-        let Some(portal) = self.prepared.portals.get(portal) else { return false };
-        let facts = &portal.decision.facts;
-        facts.runs_users_code()
-            || !facts.cursors.is_empty()
-            || !facts.executes.is_empty()
-            || (facts.session.contains(&SessionEffect::TransactionEnd)
-                && self.screening.taken().is_some_and(|taken| taken.runs_at_commit()))
-    }
-
+impl<G: Gate> StatementDecider<'_, G> {
     /// Returns the current decision for a portal that was bound under different names, definitions
     /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
     /// the decision is pending.
@@ -39,63 +29,87 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<PostgresDecision>>> {
         let before = &portal.decision;
-        let same_names = portal.names == *self.gate.names();
+        let same_names = portal.names == *self.session.gate.names();
         if same_names || !before.facts.executes.is_empty() {
             let fresh = self.rule_again(&before.text, cx)?;
-            let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
-            let fresh = bound_settings::bound(&mut self.gate, &fresh, &portal.bind, cx.now)
+            let fresh = bound_settings::provisional(&mut self.session.gate, fresh, cx.now);
+            let fresh = bound_settings::bound(&mut self.session.gate, &fresh, &portal.bind, cx.now)
                 .unwrap_or(fresh);
-            let fresh =
-                omitted_masks::with_values(&mut self.gate, fresh, &before.parameters, cx.now);
+            let fresh = omitted_masks::with_values(
+                &mut self.session.gate,
+                fresh,
+                &before.parameters,
+                cx.now,
+            );
             let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
         }
+        let Session { gate, protocol, masking, .. } = self.session;
         // The statement's own reads and writes use the names as they were resolved at Bind.
-        let bound = self.gate.rule_as(before, &portal.names, cx.now);
+        let bound = gate.rule_as(before, &portal.names, cx.now);
         if matches!(bound.policy.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
         }
-        if before.facts.runs_users_code() && !self.gate.code_may_run(&before.facts) {
+        if before.facts.runs_users_code() && !gate.code_may_run(&before.facts) {
             return Some(None);
         }
-        if let Some(refused) = self.fetches_outdated(before, cx) {
+        if let Some(refused) =
+            masking.screening.fetches_outdated(before, gate, &protocol.replies, cx)
+        {
             return Some(Some(refused));
         }
         Some((bound.sent() == before.sent()).then_some(bound))
     }
+}
 
-    /// Refuses SQL that changes names or definitions if a cursor could then run functions before
-    /// the edge can decide again.
-    pub(crate) fn runs_past_changes(
-        &mut self,
-        facts: &StatementFacts,
-    ) -> Option<Arc<PostgresDecision>> {
-        let changes = facts.session.contains(&SessionEffect::Names)
-            || facts.session.contains(&SessionEffect::Definitions);
-        if !changes {
-            return None;
-        }
-        let in_text = facts.statements > 1 && self.runs_cursors(facts);
-        // Sync commits an implicit transaction, but is not a statement that could be refused.
-        let at_sync = self.replies.series_open
-            && self.replies.transaction == TransactionStatus::Idle
-            && self.screening.taken().is_some_and(|taken| taken.runs_at_commit());
-        (in_text || at_sync).then(|| {
-            self.gate.refuse(
-                sqlstate::REFUSED,
-                "cannot change names or definitions while a cursor that calls functions is open",
-                "send the statements one at a time, and Sync after each",
-            )
+/// Returns true if a portal resolves some names only when it runs.
+pub(crate) fn looks_up_late(
+    prepared: &PreparedNames,
+    portal: &[u8],
+    screening: &mut ScreeningState,
+) -> bool {
+    let Some(portal) = prepared.portals.get(portal) else { return false };
+    let facts = &portal.decision.facts;
+    facts.runs_users_code()
+        || !facts.cursors.is_empty()
+        || !facts.executes.is_empty()
+        || (facts.session.contains(&SessionEffect::TransactionEnd)
+            && screening.taken().is_some_and(|taken| taken.runs_at_commit()))
+}
+
+/// Refuses SQL that changes names or definitions if a cursor could then run functions before
+/// the edge can decide again.
+pub(crate) fn runs_past_changes(
+    gate: &mut impl Gate,
+    facts: &StatementFacts,
+    replies: &ReplyTracker,
+    screening: &mut ScreeningState,
+) -> Option<Arc<PostgresDecision>> {
+    let changes = facts.session.contains(&SessionEffect::Names)
+        || facts.session.contains(&SessionEffect::Definitions);
+    if !changes {
+        return None;
+    }
+    let in_text = facts.statements > 1 && runs_cursors(screening, facts);
+    // Sync commits an implicit transaction, but is not a statement that could be refused.
+    let at_sync = replies.series_open
+        && replies.transaction == TransactionStatus::Idle
+        && screening.taken().is_some_and(|taken| taken.runs_at_commit());
+    (in_text || at_sync).then(|| {
+        gate.refuse(
+            sqlstate::REFUSED,
+            "cannot change names or definitions while a cursor that calls functions is open",
+            "send the statements one at a time, and Sync after each",
+        )
+    })
+}
+
+/// Returns true if a statement runs user-defined functions through a cursor.
+fn runs_cursors(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
+    let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
+    let ends = facts.session.contains(&SessionEffect::TransactionEnd);
+    (of_text && facts.runs_users_code())
+        || screening.taken().is_some_and(|taken| {
+            taken.fetches_users_code(facts) || (ends && taken.runs_at_commit())
         })
-    }
-
-    /// Returns true if a statement runs user-defined functions through a cursor.
-    fn runs_cursors(&mut self, facts: &StatementFacts) -> bool {
-        let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
-        let ends = facts.session.contains(&SessionEffect::TransactionEnd);
-        (of_text && facts.runs_users_code())
-            || self.screening.taken().is_some_and(|taken| {
-                taken.fetches_users_code(facts) || (ends && taken.runs_at_commit())
-            })
-    }
 }

@@ -8,10 +8,10 @@ pub(super) mod probe;
 use probe::Probe;
 use writ_enforcement::{DecisionVersion, RecheckState};
 use writ_model::{DurationMs, Timestamp};
-use writ_sql::Charset;
 
 use super::compact_timestamp::CompactTimestamp;
 use super::limits::row_estimate::PlannerEstimate;
+use crate::session::freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const ASKED_AGAIN_MAX: u8 = 3;
@@ -77,8 +77,10 @@ pub(crate) struct MessageRechecks {
 }
 
 /// The edge's knowledge of how the server decodes the session's SQL and resolves its names.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct FreshnessTracker {
+    pub(crate) ddl_race: DdlRaceDetector,
+    pub(crate) described: Option<Box<CheckedDescriptions>>,
     pub(crate) stale: StaleFlags,
     pub(crate) reading: CatalogReloadState,
     /// The probe in flight, if any.
@@ -97,25 +99,6 @@ pub(crate) struct FreshnessTracker {
     pub(crate) begun: CompactTimestamp,
     /// The stamp at which the name resolution state was last read.
     pub(crate) named_at: DecisionVersion,
-    /// The client encoding, as last reported by the server.
-    pub(crate) charset: Charset,
-}
-
-impl Default for FreshnessTracker {
-    fn default() -> Self {
-        Self {
-            stale: StaleFlags::default(),
-            reading: CatalogReloadState::Done,
-            probe: None,
-            probes_cancelled: 0,
-            estimate: None,
-            looked: None,
-            asked_again: (0, CompactTimestamp::default()),
-            begun: CompactTimestamp::default(),
-            named_at: DecisionVersion::default(),
-            charset: Charset::UTF8,
-        }
-    }
 }
 
 impl FreshnessTracker {

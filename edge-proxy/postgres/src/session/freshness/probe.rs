@@ -15,9 +15,11 @@ use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::Effect;
 use crate::session::limits::approved_rows;
 use crate::session::login_change::transfer;
+use crate::session::masking::screening::ScreeningState;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{PostgresEnforcer, ReplyHandler, Session, StatementDecider, StepContext};
 use crate::wire::{frame, write};
 
 pub(crate) const PROBE: &[u8] = b"writ_probe";
@@ -145,16 +147,17 @@ pub(crate) fn write_probe(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
 }
 
 /// Sends the statements of a probe, and expects their replies.
-fn send<G: Gate>(
-    session: &mut Session<G>,
+fn send(
+    freshness: &FreshnessTracker,
     texts: &[&str],
     in_series: bool,
+    replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
 ) {
     let out = cx.out.control();
     // A failed probe leaves its statement and portal open, because the server skipped its
     // Closes.
-    let left = session.freshness.probes_cancelled > 0;
+    let left = freshness.probes_cancelled > 0;
     if left {
         write::close(b'P', PROBE, out);
         write::close(b'S', PROBE, out);
@@ -163,23 +166,25 @@ fn send<G: Gate>(
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
     write::bare(if in_series { b'H' } else { b'S' }, out);
     for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
-        session.replies.pending.push_back(PendingReply::Own { last: false });
+        replies.pending.push_back(PendingReply::Own { last: false });
     }
-    session.replies.pending.push_back(PendingReply::Own { last: in_series });
+    replies.pending.push_back(PendingReply::Own { last: in_series });
     if !in_series {
-        session.replies.pending.push_back(PendingReply::OwnSync);
+        replies.pending.push_back(PendingReply::OwnSync);
     }
 }
 
 /// Starts the probe of a deployment's guard. No reply may be pending.
-pub(in crate::session) fn ask_for_data<G: Gate>(
-    session: &mut Session<G>,
+pub(in crate::session) fn ask_for_data(
+    freshness: &mut FreshnessTracker,
     query: &str,
+    replies: &mut ReplyTracker,
+    enforcer: &PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
-    let in_series = session.replies.series_open || session.has_locks_to_keep();
-    send(session, &[query], in_series, cx);
-    session.freshness.probe = Some(Probe { what: ProbeKind::Data, ..Probe::lock() });
+    let in_series = replies.series_open || freshness.has_locks_to_keep(replies, enforcer);
+    send(freshness, &[query], in_series, replies, cx);
+    freshness.probe = Some(Probe { what: ProbeKind::Data, ..Probe::lock() });
 }
 
 /// Returns true if a probe statement returns a row.
@@ -207,20 +212,17 @@ pub(crate) enum DecisionReadiness {
 }
 
 impl<G: Gate> Session<G> {
-    pub(crate) fn has_temporary_relations(&self) -> bool {
-        !self.gate.names().temp_relations.is_empty()
+    fn probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
+        let what = match self.freshness.probe.as_ref().map(|probe| probe.what) {
+            Some(ProbeKind::Data) => "the tables that the deployment drops",
+            _ => "the session's name resolution state",
+        };
+        let text = format!("cannot decide statements because {what} could not be read: {reason}");
+        self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
+}
 
-    /// Returns true if the cached name resolution state is certainly current.
-    /// [`Session::ready_to_rule`] does the full check.
-    #[inline]
-    pub(crate) fn knows_names(&self) -> bool {
-        let FreshnessTracker { stale, probe, .. } = &self.freshness;
-        !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_database)
-            && probe.is_none()
-            && !self.has_temporary_relations()
-    }
-
+impl<G: Gate> StatementDecider<'_, G> {
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
     pub(crate) fn ready_to_rule(
@@ -228,170 +230,129 @@ impl<G: Gate> Session<G> {
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
-        if self.freshness.probe.is_some() || self.freshness.stale.awaiting_database {
+        let Session { freshness, .. } = self.session;
+        if freshness.probe.is_some() || freshness.stale.awaiting_database {
             return DecisionReadiness::Wait;
         }
-        if self.freshness.reading == CatalogReloadState::Failed {
+        if freshness.reading == CatalogReloadState::Failed {
             // The current statement is refused, and the next one retries the reload.
             return DecisionReadiness::Yes;
         }
-        if self.freshness.stale.catalog_in_transaction {
+        if self.session.freshness.stale.catalog_in_transaction {
             // The session-local catalog is a snapshot, and the transaction may stay open for hours.
-            if !self.fresh(cx) {
+            if !self.session.fresh(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.gate.own_catalog_is_outdated();
-            self.freshness.stale.catalog |= self.freshness.ask_again(changed, cx.now);
+            let changed = self.session.gate.own_catalog_is_outdated();
+            self.session.freshness.stale.catalog |=
+                self.session.freshness.ask_again(changed, cx.now);
         }
-        let own = self.freshness.stale.names || self.freshness.stale.catalog;
-        if self.has_temporary_relations() {
+        let own = self.session.freshness.stale.names || self.session.freshness.stale.catalog;
+        if has_temporary_relations(&self.session.gate) {
             // E5: the code behind temporary relations depends on definitions that other sessions
             // can change, so both must be read for the same state.
-            if !self.fresh(cx) {
+            if !self.session.fresh(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.gate.stamp() != self.freshness.named_at;
-            self.freshness.stale.names |= self.freshness.ask_again(changed, cx.now);
+            let changed = self.session.gate.stamp() != self.session.freshness.named_at;
+            self.session.freshness.stale.names |= self.session.freshness.ask_again(changed, cx.now);
         }
-        if !(self.freshness.stale.names || self.freshness.stale.catalog)
-            || self.replies.transaction == TransactionStatus::Failed
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+        if !(freshness.stale.names || freshness.stale.catalog)
+            || protocol.replies.transaction == TransactionStatus::Failed
         {
             // In a failed transaction the server rejects probes, and runs only statements that end
             // it.
             return DecisionReadiness::Yes;
         }
-        if text.is_some_and(|text| self.needs_no_answer(text, own, cx)) {
-            self.freshness.stale.names &= own;
+        if text.is_some_and(|text| {
+            needs_no_answer(gate, text, own, &protocol.replies, &mut masking.screening, cx)
+        }) {
+            freshness.stale.names &= own;
             return DecisionReadiness::Yes;
         }
-        if !self.replies.pending.is_empty() {
-            self.replies.flush(cx);
+        if !protocol.replies.pending.is_empty() {
+            protocol.replies.flush(cx);
             return DecisionReadiness::Wait;
         }
-        if self.replies.skipping {
+        if protocol.replies.skipping {
             return DecisionReadiness::Yes;
         }
-        if self.freshness.stale.names {
-            self.ask_server(ProbeKind::Names, cx);
-        } else if self.replies.transaction == TransactionStatus::Open || self.replies.series_open {
-            self.ask_server(ProbeKind::Catalog, cx);
+        if freshness.stale.names {
+            freshness.ask_server(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
+        } else if protocol.replies.transaction == TransactionStatus::Open
+            || protocol.replies.series_open
+        {
+            freshness.ask_server(ProbeKind::Catalog, &mut protocol.replies, enforcer, cx);
         } else {
-            self.freshness.stale.catalog = false;
-            self.freshness.stale.awaiting_database = true;
-            self.freshness.reading = CatalogReloadState::Own;
+            freshness.stale.catalog = false;
+            freshness.stale.awaiting_database = true;
+            freshness.reading = CatalogReloadState::Own;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         DecisionReadiness::Wait
     }
+}
 
-    /// Returns true if a statement can be decided without a probe, however old the cached state is.
-    ///
-    /// A probe would take the transaction's snapshot. SET TRANSACTION would then fail, and LOCK
-    /// would come too late. `own` means that this session changed name resolution, as opposed to
-    /// other sessions changing definitions.
-    fn needs_no_answer(&mut self, text: &[u8], own: bool, cx: &StepContext<'_>) -> bool {
-        let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
-        if self.screening.taken().is_some_and(|taken| taken.runs_at_commit()) {
-            return false;
-        }
-        // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
-        if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
-            return false;
-        }
-        let decision = self.gate.rule(text, cx.now);
-        // C4: an approval must be based on current name resolution.
-        let held = matches!(decision.policy.verdict, Verdict::Hold(_));
-        !held && is_nameless(&decision.facts, !own)
-    }
-
-    fn ask_server(&mut self, what: ProbeKind, cx: &mut StepContext<'_>) {
-        let in_series = self.replies.series_open || self.has_locks_to_keep();
-        // In the middle of a series, the transaction block may already have ended. An implicit
-        // transaction lasts only until Sync.
-        let texts = what.texts(self.replies.transaction == TransactionStatus::Open && !in_series);
-        send(self, texts, in_series, cx);
-        self.freshness.probe =
-            Some(Probe { what, texts, rows: vec![], answered: 0, cancelled: false });
-    }
-
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Handles one reply to a probe.
     pub(crate) fn probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut StepContext<'_>) {
+        let Session { enforcer, protocol, freshness, .. } = self.session;
         match tag {
             b'D' => {
-                if let Some(probe) = &mut self.freshness.probe {
+                if let Some(probe) = &mut freshness.probe {
                     probe.rows.push(body.to_vec());
                 }
             }
             b'1' | b'2' | b'3' | b'C' => {
                 let last = matches!(
-                    self.replies.pending.pop_front(),
+                    protocol.replies.pending.pop_front(),
                     Some(PendingReply::Own { last: true })
                 );
-                if let Some(probe) = &mut self.freshness.probe {
+                if let Some(probe) = &mut freshness.probe {
                     probe.answered += usize::from(tag == b'C');
                 }
                 if last {
                     self.probe_done(cx);
                 }
             }
-            b'E' if self.is_locking() => self.lock_failed(body, cx),
+            b'E' if freshness.is_locking() => {
+                freshness.lock_failed(body, &mut protocol.replies, enforcer, cx)
+            }
             b'E' => {
                 let code = frame::error_field(body, b'C').unwrap_or_default();
-                if self.asks_again(code) {
+                if freshness.asks_again(code, &mut protocol.replies) {
                     return;
                 }
                 let code = String::from_utf8_lossy(code).into_owned();
-                self.probe_failed(&format!("the database refused with {code}"), cx);
+                self.session.probe_failed(&format!("the database refused with {code}"), cx);
             }
             _ => {}
         }
     }
 
-    /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
-    /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
-    /// a block after the savepoint.
-    fn asks_again(&mut self, code: &[u8]) -> bool {
-        let to_sync =
-            self.replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
-        let idle = self.replies.transaction == TransactionStatus::Idle;
-        let Some(probe) = self.freshness.probe.as_mut().filter(|_| to_sync) else { return false };
-        let again = match idle {
-            true => code == CANCELLED,
-            false => probe.is_marked() && (code == CANCELLED || DISTURBED.contains(&code)),
-        };
-        if !again || self.freshness.probes_cancelled >= PROBES_CANCELLED_MAX {
-            return false;
-        }
-        probe.cancelled = true;
-        self.freshness.probes_cancelled += 1;
-        // The server skips the rest of the probe until Sync.
-        while matches!(self.replies.pending.front(), Some(PendingReply::Own { .. })) {
-            self.replies.pending.pop_front();
-        }
-        true
-    }
-
     /// Applies the result of a completed probe.
     pub(crate) fn probe_done(&mut self, cx: &mut StepContext<'_>) {
-        let asked = self.freshness.probe.take();
+        let Session { gate, enforcer, protocol, freshness, changes, .. } = self.session;
+        let asked = freshness.probe.take();
         if asked.as_ref().is_some_and(Probe::locks) {
             return;
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
-            return approved_rows::on_row(self, probe.rows.last().map(Vec::as_slice), cx);
+            return approved_rows::on_row(self.session, probe.rows.last().map(Vec::as_slice), cx);
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::Data) {
-            return self.apart.changes.data_check.on_row(probe.rows.last().map(Vec::as_slice));
+            return changes.data_check.on_row(probe.rows.last().map(Vec::as_slice));
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::LoginChange) {
             return match probe.cancelled {
-                true => self.probe_failed("the query was cancelled", cx),
-                false => transfer::on_rows(self, &probe.rows, cx),
+                true => self.session.probe_failed("the query was cancelled", cx),
+                false => transfer::on_rows(self.session, &probe.rows, cx),
             };
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.cancelled) {
             if probe.is_marked() {
-                self.ask_server(ProbeKind::Undo, cx);
+                freshness.ask_server(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
             }
             return;
         }
@@ -400,7 +361,7 @@ impl<G: Gate> Session<G> {
         if asked.as_ref().is_some_and(undone) {
             return;
         }
-        self.freshness.probes_cancelled = 0;
+        freshness.probes_cancelled = 0;
         let complete = |probe: &Probe| {
             let rows = probe.texts.iter().filter(|text| yields_row(text)).count();
             probe.answered == probe.texts.len() && probe.rows.len() == rows
@@ -409,43 +370,96 @@ impl<G: Gate> Session<G> {
             (what.answer() < rows.len()).then(|| (what, rows.swap_remove(what.answer())))
         });
         let Some((what, row)) = answer else {
-            self.probe_failed("the database gave no answer", cx);
+            self.session.probe_failed("the database gave no answer", cx);
             return;
         };
         let taken = frame::data_row(&row)
             .ok_or_else(|| "the answer is malformed".to_owned())
-            .and_then(|columns| self.take_answer(what, &columns, cx));
+            .and_then(|columns| freshness.take_answer(what, &columns, gate, protocol, cx));
         if let Err(reason) = taken {
-            self.probe_failed(&reason, cx);
+            self.session.probe_failed(&reason, cx);
         } else if what == ProbeKind::Catalog
-            && self.freshness.ask_again(self.gate.own_catalog_has_more(), cx.now)
+            && freshness.ask_again(gate.own_catalog_has_more(), cx.now)
         {
             // Reload the shared catalog first, so that tables just created by other sessions are
             // classified.
-            self.freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
+    }
+}
+
+impl FreshnessTracker {
+    /// Returns true if the cached name resolution state is certainly current.
+    /// [`Session::ready_to_rule`] does the full check.
+    #[inline]
+    pub(crate) fn knows_names(&self, gate: &impl Gate) -> bool {
+        let FreshnessTracker { stale, probe, .. } = self;
+        !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_database)
+            && probe.is_none()
+            && !has_temporary_relations(gate)
+    }
+
+    fn ask_server(
+        &mut self,
+        what: ProbeKind,
+        replies: &mut ReplyTracker,
+        enforcer: &PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
+        let in_series = replies.series_open || self.has_locks_to_keep(replies, enforcer);
+        // In the middle of a series, the transaction block may already have ended. An implicit
+        // transaction lasts only until Sync.
+        let texts = what.texts(replies.transaction == TransactionStatus::Open && !in_series);
+        send(self, texts, in_series, replies, cx);
+        self.probe = Some(Probe { what, texts, rows: vec![], answered: 0, cancelled: false });
+    }
+
+    /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
+    /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
+    /// a block after the savepoint.
+    fn asks_again(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
+        let to_sync =
+            replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
+        let idle = replies.transaction == TransactionStatus::Idle;
+        let Some(probe) = self.probe.as_mut().filter(|_| to_sync) else { return false };
+        let again = match idle {
+            true => code == CANCELLED,
+            false => probe.is_marked() && (code == CANCELLED || DISTURBED.contains(&code)),
+        };
+        if !again || self.probes_cancelled >= PROBES_CANCELLED_MAX {
+            return false;
+        }
+        probe.cancelled = true;
+        self.probes_cancelled += 1;
+        // The server skips the rest of the probe until Sync.
+        while matches!(replies.pending.front(), Some(PendingReply::Own { .. })) {
+            replies.pending.pop_front();
+        }
+        true
     }
 
     fn take_answer(
         &mut self,
         what: ProbeKind,
         columns: &[Option<&[u8]>],
+        gate: &mut impl Gate,
+        protocol: &mut ProtocolState,
         cx: &StepContext<'_>,
     ) -> Result<(), String> {
         match what {
             ProbeKind::Names => {
                 let names = parse_names(columns).map_err(|e| e.to_string())?;
-                self.note_charset(&names.client_encoding);
-                self.gate.set_names(names.into());
-                self.freshness.stale.names = false;
-                self.freshness.named_at = self.gate.stamp();
+                protocol.note_charset(&names.client_encoding);
+                gate.set_names(names.into());
+                self.stale.names = false;
+                self.named_at = gate.stamp();
             }
             ProbeKind::Catalog => {
                 let json = columns.first().copied().flatten().ok_or("the answer is empty")?;
-                let begun = self.freshness.begun.moment(cx.now);
-                self.gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
-                self.freshness.stale.catalog = false;
+                let begun = self.begun.moment(cx.now);
+                gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
+                self.stale.catalog = false;
             }
             ProbeKind::Undo
             | ProbeKind::Lock
@@ -455,13 +469,35 @@ impl<G: Gate> Session<G> {
         }
         Ok(())
     }
+}
 
-    fn probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
-        let what = match self.freshness.probe.as_ref().map(|probe| probe.what) {
-            Some(ProbeKind::Data) => "the tables that the deployment drops",
-            _ => "the session's name resolution state",
-        };
-        let text = format!("cannot decide statements because {what} could not be read: {reason}");
-        self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
+pub(crate) fn has_temporary_relations(gate: &impl Gate) -> bool {
+    !gate.names().temp_relations.is_empty()
+}
+
+/// Returns true if a statement can be decided without a probe, however old the cached state is.
+///
+/// A probe would take the transaction's snapshot. SET TRANSACTION would then fail, and LOCK
+/// would come too late. `own` means that this session changed name resolution, as opposed to
+/// other sessions changing definitions.
+fn needs_no_answer(
+    gate: &mut impl Gate,
+    text: &[u8],
+    own: bool,
+    replies: &ReplyTracker,
+    screening: &mut ScreeningState,
+    cx: &StepContext<'_>,
+) -> bool {
+    let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
+    if screening.taken().is_some_and(|taken| taken.runs_at_commit()) {
+        return false;
     }
+    // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
+    if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
+        return false;
+    }
+    let decision = gate.rule(text, cx.now);
+    // C4: an approval must be based on current name resolution.
+    let held = matches!(decision.policy.verdict, Verdict::Hold(_));
+    !held && is_nameless(&decision.facts, !own)
 }

@@ -10,11 +10,15 @@ use writ_enforcement::MeterStage;
 use super::metering::rows_affected;
 use crate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED};
 use crate::gate::Gate;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{Probe, REPLIES, write_probe};
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::masking::server_messages::notice;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::{Session, StepContext};
-use crate::wire::frame::{self};
-use crate::wire::write;
+use crate::wire::{frame, write};
 
 /// The name of the statement and the portal that read the counts.
 const NAME: &[u8] = b"writ_row_counts";
@@ -23,68 +27,87 @@ const NAME: &[u8] = b"writ_row_counts";
 const NO_TRANSACTION_BLOCK: &[u8] = b"25P01";
 
 /// Returns the place for the withheld completion, if the statement's check is open.
-fn withheld_completion<G: Gate>(session: &mut Session<G>) -> Option<&mut Option<Vec<u8>>> {
-    let meter = session.enforcer.usage.meter.as_mut()?;
+fn withheld_completion(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
+    let meter = usage.meter.as_mut()?;
     meter.check.as_ref()?.is_open().then_some(&mut meter.engine.completion)
 }
 
 /// Sends `texts`, and returns the replies to expect.
-fn send_reading<G: Gate>(
-    session: &mut Session<G>,
+fn send_reading(
+    prepared: &PreparedNames,
     texts: &[&str],
+    freshness: &mut FreshnessTracker,
     cx: &mut StepContext<'_>,
 ) -> Vec<PendingReply> {
     // A failed reading leaves its statement behind. If the name is the client's, Parse fails instead.
-    let closes = session.prepared.statements.get(NAME).is_none()
-        && !session.prepared.by_sql.contains_key(NAME);
+    let closes = prepared.statements.get(NAME).is_none() && !prepared.by_sql.contains_key(NAME);
     if closes {
         write::close(b'S', NAME, cx.out.control());
     }
     texts.iter().for_each(|text| write_probe(NAME, text, cx.out.control()));
-    session.freshness.probe = Some(Probe::row_counts());
+    freshness.probe = Some(Probe::row_counts());
     let replies = usize::from(closes) + REPLIES * texts.len();
     (1..=replies).map(|at| PendingReply::Own { last: at == replies }).collect()
 }
 
 /// Sends the first reading, if the statement that is about to be forwarded has a limit.
-pub(crate) fn count_before<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
-    if withheld_completion(session).is_some() {
-        let replies = send_reading(session, &[ROW_COUNTS_QUERY], cx);
-        session.replies.pending.extend(replies);
+pub(crate) fn count_before(
+    protocol: &mut ProtocolState,
+    freshness: &mut FreshnessTracker,
+    usage: &mut PostgresUsage,
+    cx: &mut StepContext<'_>,
+) {
+    if withheld_completion(usage).is_some() {
+        let replies = send_reading(&protocol.prepared, &[ROW_COUNTS_QUERY], freshness, cx);
+        protocol.replies.pending.extend(replies);
     }
 }
 
 /// Sends the second reading, followed by `end`, which is Flush or Sync.
-fn count_after<G: Gate>(session: &mut Session<G>, end: u8, cx: &mut StepContext<'_>) {
-    for reply in send_reading(session, &[RUN_DEFERRED, ROW_COUNTS_QUERY], cx).into_iter().rev() {
-        session.replies.pending.push_front(reply);
+fn count_after(
+    protocol: &mut ProtocolState,
+    end: u8,
+    freshness: &mut FreshnessTracker,
+    cx: &mut StepContext<'_>,
+) {
+    for reply in send_reading(&protocol.prepared, &[RUN_DEFERRED, ROW_COUNTS_QUERY], freshness, cx)
+        .into_iter()
+        .rev()
+    {
+        protocol.replies.pending.push_front(reply);
     }
     write::bare(end, cx.out.control());
 }
 
 /// Withholds the completion of a statement with a limit. Returns true if it did.
-pub(crate) fn defers_completion<G: Gate>(
-    session: &mut Session<G>,
+pub(crate) fn defers_completion(
+    protocol: &mut ProtocolState,
     whole: &[u8],
+    freshness: &mut FreshnessTracker,
+    usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) -> bool {
-    let is_counting =
-        session.enforcer.usage.meter.as_ref().is_some_and(|it| it.stage == MeterStage::Counting);
-    let Some(withheld) = withheld_completion(session).filter(|_| is_counting) else { return false };
+    let is_counting = usage.meter.as_ref().is_some_and(|it| it.stage == MeterStage::Counting);
+    let Some(withheld) = withheld_completion(usage).filter(|_| is_counting) else { return false };
     *withheld = Some(whole.to_vec());
-    if matches!(session.replies.pending.front(), Some(PendingReply::Execute(_))) {
-        count_after(session, b'H', cx);
+    if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
+        count_after(protocol, b'H', freshness, cx);
     }
     true
 }
 
 /// Replaces the ReadyForQuery of such a statement with the second reading, which ends with another.
 /// Returns true if it did.
-pub(crate) fn defers_ready<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-    let is_query = matches!(session.replies.pending.front(), Some(PendingReply::Query(_)));
-    let defers = is_query && withheld_completion(session).is_some_and(|it| it.is_some());
+pub(crate) fn defers_ready(
+    protocol: &mut ProtocolState,
+    freshness: &mut FreshnessTracker,
+    usage: &mut PostgresUsage,
+    cx: &mut StepContext<'_>,
+) -> bool {
+    let is_query = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
+    let defers = is_query && withheld_completion(usage).is_some_and(|it| it.is_some());
     if defers {
-        count_after(session, b'S', cx);
+        count_after(protocol, b'S', freshness, cx);
     }
     defers
 }
@@ -108,7 +131,12 @@ pub(crate) fn on_row<G: Gate>(
         counts,
         rows_affected(body.strip_suffix(b"\0").unwrap_or(body)),
     );
-    session.completed(completion.first().copied().unwrap_or_default(), &completion, body, cx);
+    session.reply_handler().completed(
+        completion.first().copied().unwrap_or_default(),
+        &completion,
+        body,
+        cx,
+    );
 }
 
 /// Handles a notice or an error during a reading. The error of a deferred constraint or a cancel
@@ -119,19 +147,20 @@ pub(crate) fn on_message<G: Gate>(
     whole: &[u8],
     cx: &mut StepContext<'_>,
 ) {
+    let Session { gate, enforcer, protocol, freshness, .. } = session;
     let body = frame::body(whole);
     if tag == b'N' {
         if frame::error_field(body, b'C') != Some(NO_TRANSACTION_BLOCK) {
-            session.notice(whole, body, cx);
+            notice(gate, whole, body, protocol, &freshness.ddl_race, &mut enforcer.usage, cx);
         }
         return;
     }
-    session.freshness.probe = None;
-    session.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
-    let is_first = withheld_completion(session).is_some_and(|it| it.take().is_none());
-    if is_first && matches!(session.replies.pending.front(), Some(PendingReply::Query(_))) {
+    freshness.probe = None;
+    protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
+    let is_first = withheld_completion(&mut enforcer.usage).is_some_and(|it| it.take().is_none());
+    if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
         // The server skips the Query, and everything else until Sync.
         write::bare(b'S', cx.out.control());
     }
-    session.error(whole, body, cx);
+    session.reply_handler().error(whole, body, cx);
 }

@@ -8,9 +8,15 @@ use writ_enforcement::Permit;
 use super::metering::FrameAction;
 use crate::gate::Gate;
 use crate::session::limits::approved_rows;
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::masking::rollback_oracle::UncommittedGuesses;
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::running::RunningStatement;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::upstream::put;
+use crate::session::running::{RunningStatement, finish};
+use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
@@ -45,58 +51,7 @@ impl ImplicitTransaction {
     }
 }
 
-impl<G: Gate> Session<G> {
-    /// Sends BEGIN. The statement `run` is forwarded once the transaction is open.
-    pub(crate) fn begin_wrap(
-        &mut self,
-        permit: Permit,
-        run: RunningStatement,
-        cx: &mut StepContext<'_>,
-    ) {
-        self.note_unnamed_dropped();
-        write::query(b"BEGIN", cx.out.control());
-        self.set_wrap(ImplicitTransaction::Begin(permit));
-        self.replies.pending.push_back(PendingReply::Wrap(run));
-        (self.replies.series_open, self.replies.flushed) = (false, true);
-    }
-
-    fn set_wrap(&mut self, wrap: ImplicitTransaction) {
-        if let Some(meter) = &mut self.enforcer.usage.meter {
-            meter.engine.wrap = wrap;
-        }
-    }
-
-    fn take_wrap(&mut self) -> ImplicitTransaction {
-        self.enforcer.usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
-            std::mem::replace(&mut meter.engine.wrap, ImplicitTransaction::No)
-        })
-    }
-
-    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
-    pub(crate) fn wrap_up(&mut self, body: &[u8], cx: &mut StepContext<'_>) -> FrameAction {
-        let held = match self.take_wrap() {
-            ImplicitTransaction::Inside(held) => held,
-            other => {
-                self.set_wrap(other);
-                return FrameAction::Pass;
-            }
-        };
-        let Some(PendingReply::Query(run)) = self.replies.pending.pop_front() else {
-            return FrameAction::Pass;
-        };
-        let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
-        if ok {
-            write::query(b"COMMIT", cx.out.control());
-            self.set_wrap(ImplicitTransaction::Commit(held));
-        } else {
-            self.note_guess_undone();
-            write::query(b"ROLLBACK", cx.out.control());
-            self.set_wrap(ImplicitTransaction::Rollback(1));
-        }
-        self.replies.pending.push_back(PendingReply::Wrap(run));
-        FrameAction::Drop
-    }
-
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
     pub(crate) fn wrap_reply(
         &mut self,
@@ -106,61 +61,160 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) {
         match tag {
-            b'E' => self.wrap_error(whole, body, cx),
+            b'E' => self.session.protocol.replies.wrap_error(
+                whole,
+                body,
+                &mut self.session.masking.guesses,
+                &mut self.session.enforcer.usage,
+                cx,
+            ),
             b'Z' => self.wrap_ready(whole, body, cx),
             b'C' => {}
             other => self.broken(&format!("message type 0x{other:02x} for a transaction"), cx),
         }
     }
 
-    fn wrap_error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        if let Some(meter) = &mut self.enforcer.usage.meter
+    fn wrap_ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+        let status = body.first().copied().unwrap_or_default();
+        let Some(PendingReply::Wrap(run)) = self.session.protocol.replies.pending.pop_front()
+        else {
+            return;
+        };
+        match (take_wrap(&mut self.session.enforcer.usage), status) {
+            (ImplicitTransaction::Begin(permit), b'T') => {
+                let decision = std::sync::Arc::clone(&run.decision);
+                self.session.freshness.note_sent(cx.now, &self.session.protocol.replies);
+                approved_rows::count_before(
+                    &mut self.session.protocol,
+                    &mut self.session.freshness,
+                    &mut self.session.enforcer.usage,
+                    cx,
+                );
+                write::query(self.session.protocol.bytes_of(&decision), cx.out.statement(permit));
+                self.session.note_effects(&decision, cx);
+                set_wrap(
+                    &mut self.session.enforcer.usage,
+                    ImplicitTransaction::Inside(BytesMut::new()),
+                );
+                self.session.protocol.replies.pending.push_back(PendingReply::Query(run));
+                return;
+            }
+            (ImplicitTransaction::Rollback(times), b'T' | b'E') if times < ROLLBACKS_MAX => {
+                write::query(b"ROLLBACK", cx.out.control());
+                set_wrap(
+                    &mut self.session.enforcer.usage,
+                    ImplicitTransaction::Rollback(times + 1),
+                );
+                self.session.protocol.replies.pending.push_back(PendingReply::Wrap(run));
+                return;
+            }
+            (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
+                put(&mut self.session.enforcer.usage, &held, cx)
+            }
+            (_, b'I') => {}
+            _ => {
+                finish(
+                    &self.session.gate,
+                    &run,
+                    true,
+                    &mut self.session.protocol.prepared,
+                    &mut self.session.login,
+                    &mut self.session.enforcer,
+                    cx,
+                );
+                self.broken("an unexpected transaction status after BEGIN, COMMIT or ROLLBACK", cx);
+                return;
+            }
+        }
+        let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
+        put(&mut enforcer.usage, whole, cx);
+        finish(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
+        masking.guesses.settle_guesses(body, gate, cx);
+        self.note_transaction(body, cx);
+    }
+}
+
+impl ProtocolState {
+    /// Sends BEGIN. The statement `run` is forwarded once the transaction is open.
+    pub(crate) fn begin_wrap(
+        &mut self,
+        permit: Permit,
+        run: RunningStatement,
+        lease: &mut ConnectionLease,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        lease.note_unnamed_dropped(&mut self.prepared);
+        write::query(b"BEGIN", cx.out.control());
+        set_wrap(usage, ImplicitTransaction::Begin(permit));
+        self.replies.pending.push_back(PendingReply::Wrap(run));
+        (self.replies.series_open, self.replies.flushed) = (false, true);
+    }
+}
+
+impl ReplyTracker {
+    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
+    pub(crate) fn wrap_up(
+        &mut self,
+        body: &[u8],
+        guesses: &mut UncommittedGuesses,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) -> FrameAction {
+        let held = match take_wrap(usage) {
+            ImplicitTransaction::Inside(held) => held,
+            other => {
+                set_wrap(usage, other);
+                return FrameAction::Pass;
+            }
+        };
+        let Some(PendingReply::Query(run)) = self.pending.pop_front() else {
+            return FrameAction::Pass;
+        };
+        let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
+        if ok {
+            write::query(b"COMMIT", cx.out.control());
+            set_wrap(usage, ImplicitTransaction::Commit(held));
+        } else {
+            guesses.note_guess_undone();
+            write::query(b"ROLLBACK", cx.out.control());
+            set_wrap(usage, ImplicitTransaction::Rollback(1));
+        }
+        self.pending.push_back(PendingReply::Wrap(run));
+        FrameAction::Drop
+    }
+
+    fn wrap_error(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        guesses: &mut UncommittedGuesses,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        if let Some(meter) = &mut usage.meter
             && matches!(meter.engine.wrap, ImplicitTransaction::Rollback(_))
         {
             // The ROLLBACK is retried. The client already has the statement's own error.
             return;
         }
-        self.note_guess_undone();
+        guesses.note_guess_undone();
         let code = frame::error_field(body, b'C').unwrap_or_default();
-        if let Some(PendingReply::Wrap(run)) = self.replies.pending.front_mut() {
+        if let Some(PendingReply::Wrap(run)) = self.pending.front_mut() {
             run.note_error(code);
         }
-        self.put(whole, cx);
+        put(usage, whole, cx);
     }
+}
 
-    fn wrap_ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let status = body.first().copied().unwrap_or_default();
-        let Some(PendingReply::Wrap(run)) = self.replies.pending.pop_front() else { return };
-        match (self.take_wrap(), status) {
-            (ImplicitTransaction::Begin(permit), b'T') => {
-                let decision = std::sync::Arc::clone(&run.decision);
-                self.note_sent(cx.now);
-                approved_rows::count_before(self, cx);
-                write::query(self.bytes_of(&decision), cx.out.statement(permit));
-                self.note_effects(&decision, cx);
-                self.set_wrap(ImplicitTransaction::Inside(BytesMut::new()));
-                self.replies.pending.push_back(PendingReply::Query(run));
-                return;
-            }
-            (ImplicitTransaction::Rollback(times), b'T' | b'E') if times < ROLLBACKS_MAX => {
-                write::query(b"ROLLBACK", cx.out.control());
-                self.set_wrap(ImplicitTransaction::Rollback(times + 1));
-                self.replies.pending.push_back(PendingReply::Wrap(run));
-                return;
-            }
-            (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
-                self.put(&held, cx)
-            }
-            (_, b'I') => {}
-            _ => {
-                self.finish(&run, true, cx);
-                self.broken("an unexpected transaction status after BEGIN, COMMIT or ROLLBACK", cx);
-                return;
-            }
-        }
-        self.put(whole, cx);
-        self.finish(&run, false, cx);
-        self.settle_guesses(body, cx);
-        self.note_transaction(body, cx);
+fn set_wrap(usage: &mut PostgresUsage, wrap: ImplicitTransaction) {
+    if let Some(meter) = &mut usage.meter {
+        meter.engine.wrap = wrap;
     }
+}
+
+fn take_wrap(usage: &mut PostgresUsage) -> ImplicitTransaction {
+    usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
+        std::mem::replace(&mut meter.engine.wrap, ImplicitTransaction::No)
+    })
 }

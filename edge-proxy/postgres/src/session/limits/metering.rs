@@ -18,11 +18,17 @@ use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKin
 use super::implicit_transaction::ImplicitTransaction;
 use crate::gate::Gate;
 use crate::outbox::Effect;
+use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::freshness::FreshnessTracker;
+use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
-use crate::session::protocol::replies::{CopyInState, TransactionStatus};
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::{CopyInState, ReplyTracker, TransactionStatus};
+use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
+
+/// The usage counters of a PostgreSQL session.
+pub(crate) type PostgresUsage = writ_enforcement::SessionUsage<MeteredReply>;
 
 /// The protocol's state for a metered statement.
 #[derive(Debug, Default)]
@@ -68,37 +74,9 @@ impl<G: Gate> Session<G> {
     pub fn on_cancel_sent(&mut self) {
         self.enforcer.usage.cancelling = false;
     }
+}
 
-    /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
-    /// any.
-    pub(crate) fn is_metered(
-        &self,
-        facts: &StatementFacts,
-        limits: &Limits,
-        portal: Option<&[u8]>,
-    ) -> bool {
-        self.may_be_undone(facts) || self.enforcer.usage.needs_meter(facts, limits, portal)
-    }
-
-    /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
-    /// back after a DDL race (see [`crate::session::freshness::ddl_race`]). This applies if it stores what it reads,
-    /// if it would commit before its rows are checked, or if the session has uncommitted DDL.
-    #[inline]
-    pub(crate) fn may_be_undone(&self, facts: &StatementFacts) -> bool {
-        (facts.rows.copies != ValueRetention::No
-            || self.freshness.stale.catalog_in_transaction
-            || (changes_and_returns(facts) && self.replies.transaction == TransactionStatus::Idle))
-            && self.reads_what_others_define(facts)
-    }
-
-    /// Returns true if this session has masks and the statement reads user relations.
-    #[cold]
-    pub(crate) fn reads_what_others_define(&self, facts: &StatementFacts) -> bool {
-        let prepares = facts.statements == 1 && !facts.prepares.is_empty();
-        let of_users = |read: &RelationUse| read.oid >= FIRST_USER_OID;
-        !prepares && self.gate.hides_values() && facts.reads.iter().any(of_users)
-    }
-
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Meters the server frame at the start of `rest`.
     pub(crate) fn meter_frame(
         &mut self,
@@ -106,12 +84,13 @@ impl<G: Gate> Session<G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let Some(meter) = &mut self.enforcer.usage.meter else { return FrameAction::Pass };
+        let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
+        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         // A notice can carry data, so it counts as a row.
-        let is_data = matches!(header.tag, b'D' | b'd' | b'N') && self.freshness.probe.is_none();
+        let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
             // A Describe before the statement still needs its reply.
-            let has_begun = self.replies.pending.front().is_some_and(|it| it.run().is_some());
+            let has_begun = protocol.replies.pending.front().is_some_and(|it| it.run().is_some());
             let silent =
                 is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
             return if silent { FrameAction::Drop } else { FrameAction::Pass };
@@ -123,44 +102,20 @@ impl<G: Gate> Session<G> {
             return FrameAction::Pass;
         }
         if header.tag == b'N' {
-            self.enforcer.usage.rows_seen += u64::from(self.enforcer.usage.counting);
+            enforcer.usage.rows_seen += u64::from(enforcer.usage.counting);
         }
         match meter.on_row(header.total as u64) {
             None => FrameAction::Pass,
             Some(excess) => {
-                self.cut_short(&excess, cx);
+                protocol.replies.cut_short(
+                    &excess,
+                    &mut masking.guesses,
+                    changes,
+                    &mut enforcer.usage,
+                    cx,
+                );
                 FrameAction::Drop
             }
-        }
-    }
-
-    /// Cancels a running statement.
-    pub(in crate::session) fn cut_short(
-        &mut self,
-        excess: &CutoffReason,
-        cx: &mut StepContext<'_>,
-    ) {
-        self.cut(excess);
-        self.enforcer.usage.cancelling = true;
-        cx.out.effects.push(Effect::CancelUpstream);
-    }
-
-    /// Marks the statement as failed, with the edge's error replacing its result.
-    fn cut(&mut self, excess: &CutoffReason) {
-        self.apart.changes.note_undone();
-        match excess {
-            CutoffReason::Affected { .. }
-            | CutoffReason::ChangedOfDelegation
-            | CutoffReason::Approved(_) => self.note_guess_too_large(),
-            _ => self.note_guess_failed(),
-        }
-        if let Some(meter) = &mut self.enforcer.usage.meter {
-            meter.stage = MeterStage::Cut;
-        }
-        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-            self.replies.pending.iter_mut().find(|it| it.run().is_some())
-        {
-            run.refusal = Some(Box::new(excess.message(&run.decision)));
         }
     }
 
@@ -172,10 +127,11 @@ impl<G: Gate> Session<G> {
         tag: &[u8],
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let Some(meter) = &mut self.enforcer.usage.meter else { return FrameAction::Pass };
+        let Session { gate, enforcer, protocol, masking, changes, .. } = self.session;
+        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         meter.engine.completed = meter.engine.completed.saturating_add(1);
         if meter.stage == MeterStage::Counting
-            && let Some(run) = self.replies.pending.front().and_then(PendingReply::run)
+            && let Some(run) = protocol.replies.pending.front().and_then(PendingReply::run)
         {
             let facts = &run.decision.facts;
             let stored = if fills_table(facts) && tag.starts_with(b"SELECT ") {
@@ -185,20 +141,19 @@ impl<G: Gate> Session<G> {
             };
             let (rows, is_suspended) = ((rows_affected(tag), stored), whole.first() == Some(&b's'));
             if let Some(mut excess) =
-                meter.on_changed(facts, rows, is_suspended, self.gate.budgets(), cx.now)
+                meter.on_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
             {
                 if let CutoffReason::Affected { asks_next, .. } = &mut excess {
-                    *asks_next =
-                        self.gate.note_undone(&run.decision.text, meter.rows_changed(), cx.now);
+                    *asks_next = gate.note_undone(&run.decision.text, meter.rows_changed(), cx.now);
                 }
-                self.cut(&excess);
+                protocol.replies.cut(&excess, &mut masking.guesses, changes, &mut enforcer.usage);
             }
         }
-        let statements = match self.replies.pending.front() {
+        let statements = match protocol.replies.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
         };
-        let Some(meter) = &mut self.enforcer.usage.meter else { return FrameAction::Pass };
+        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         if meter.stage == MeterStage::Counting {
             let last = meter.engine.completed >= statements;
             // Report completion only after the transaction has committed, as the server does.
@@ -208,19 +163,90 @@ impl<G: Gate> Session<G> {
                 FrameAction::Pass
             };
         }
-        if matches!(self.replies.pending.front(), Some(PendingReply::Execute(_))) {
-            self.refuse_completed(cx);
+        if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
+            protocol.replies.refuse_completed(&mut enforcer.usage, cx);
         }
         FrameAction::Drop
+    }
+}
+
+impl ReplyTracker {
+    /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
+    /// any.
+    pub(crate) fn is_metered(
+        &self,
+        facts: &StatementFacts,
+        limits: &Limits,
+        portal: Option<&[u8]>,
+        gate: &impl Gate,
+        freshness: &FreshnessTracker,
+        usage: &PostgresUsage,
+    ) -> bool {
+        self.may_be_undone(facts, gate, freshness) || usage.needs_meter(facts, limits, portal)
+    }
+
+    /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
+    /// back after a DDL race (see [`crate::session::freshness::ddl_race`]). This applies if it stores what it reads,
+    /// if it would commit before its rows are checked, or if the session has uncommitted DDL.
+    #[inline]
+    pub(crate) fn may_be_undone(
+        &self,
+        facts: &StatementFacts,
+        gate: &impl Gate,
+        freshness: &FreshnessTracker,
+    ) -> bool {
+        (facts.rows.copies != ValueRetention::No
+            || freshness.stale.catalog_in_transaction
+            || (changes_and_returns(facts) && self.transaction == TransactionStatus::Idle))
+            && reads_what_others_define(gate, facts)
+    }
+
+    /// Cancels a running statement.
+    pub(in crate::session) fn cut_short(
+        &mut self,
+        excess: &CutoffReason,
+        guesses: &mut UncommittedGuesses,
+        changes: &mut ChangeTracker,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        self.cut(excess, guesses, changes, usage);
+        usage.cancelling = true;
+        cx.out.effects.push(Effect::CancelUpstream);
+    }
+
+    /// Marks the statement as failed, with the edge's error replacing its result.
+    fn cut(
+        &mut self,
+        excess: &CutoffReason,
+        guesses: &mut UncommittedGuesses,
+        changes: &mut ChangeTracker,
+        usage: &mut PostgresUsage,
+    ) {
+        changes.note_undone();
+        match excess {
+            CutoffReason::Affected { .. }
+            | CutoffReason::ChangedOfDelegation
+            | CutoffReason::Approved(_) => guesses.note_guess_too_large(self),
+            _ => guesses.note_guess_failed(self),
+        }
+        if let Some(meter) = &mut usage.meter {
+            meter.stage = MeterStage::Cut;
+        }
+        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.pending.iter_mut().find(|it| it.run().is_some())
+        {
+            run.refusal = Some(Box::new(excess.message(&run.decision)));
+        }
     }
 
     /// Makes the server fail the transaction after an Execute that completed but exceeded a limit
     /// (E4).
-    fn refuse_completed(&mut self, cx: &mut StepContext<'_>) {
-        if let Some(meter) = &mut self.enforcer.usage.meter {
+    fn refuse_completed(&mut self, usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
+        if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Refused;
         }
-        if let Some(PendingReply::Execute(run)) = self.replies.pending.pop_front() {
+        if let Some(PendingReply::Execute(run)) = self.pending.pop_front() {
             let out = cx.out.control();
             write::parse(
                 crate::session::protocol::extended_query::REFUSED_NAME,
@@ -229,15 +255,21 @@ impl<G: Gate> Session<G> {
                 out,
             );
             write::bare(b'H', out);
-            self.replies.pending.push_front(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
+            self.pending.push_front(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
         }
     }
 
     /// Handles ReadyForQuery for a metered query. `Drop` means that the edge has more to send
     /// before the client sees it.
-    pub(crate) fn meter_ready(&mut self, body: &[u8], cx: &mut StepContext<'_>) -> FrameAction {
-        let Some(meter) = &mut self.enforcer.usage.meter else { return FrameAction::Pass };
-        let failed = match self.replies.pending.front() {
+    pub(crate) fn meter_ready(
+        &mut self,
+        body: &[u8],
+        guesses: &mut UncommittedGuesses,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) -> FrameAction {
+        let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
+        let failed = match self.pending.front() {
             Some(PendingReply::Query(run)) => run.sqlstate.is_some(),
             _ => return FrameAction::Pass,
         };
@@ -246,41 +278,7 @@ impl<G: Gate> Session<G> {
             write::query(write::REFUSED_TEXT, cx.out.control());
             return FrameAction::Drop;
         }
-        self.wrap_up(body, cx)
-    }
-
-    /// Fails a COPY FROM STDIN that starts in a query which already exceeded a limit, so that the
-    /// server does not wait for data.
-    pub(crate) fn meter_copy_in(&mut self, cx: &mut StepContext<'_>) -> FrameAction {
-        match &self.enforcer.usage.meter {
-            Some(meter) if meter.stage != MeterStage::Counting => {
-                write::framed(b'f', cx.out.control(), |out| out.extend_from_slice(b"\0"));
-                FrameAction::Drop
-            }
-            _ => FrameAction::Pass,
-        }
-    }
-
-    /// Returns the reason and a hint if the limits on a data-changing statement cannot be enforced
-    /// in this form.
-    pub(crate) fn unboundable(
-        &self,
-        facts: &StatementFacts,
-        limits: &Limits,
-    ) -> Option<(&'static str, &'static str)> {
-        let limited = limits.rows_affected_max.is_some() || limits.counts_rows();
-        let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
-        if !limited || !(changes_rows(facts) || fills_table(facts) && is_delegated()) {
-            return None;
-        }
-        let transacts = facts.kinds.contains(&StatementKind::Transaction);
-        if transacts && facts.statements > 1 {
-            return Some((
-                "changed rows cannot be counted in a query string that begins or ends a transaction",
-                "send BEGIN and COMMIT by themselves",
-            ));
-        }
-        None
+        self.wrap_up(body, guesses, usage, cx)
     }
 
     /// Returns true if a simple query must be wrapped in a transaction, so that it can be rolled
@@ -288,7 +286,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn needs_wrap(&self, facts: &StatementFacts) -> bool {
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
-        self.replies.transaction == TransactionStatus::Idle
+        self.transaction == TransactionStatus::Idle
             && (changes_rows(facts)
                 || facts.rows.copies == ValueRetention::Kept
                 || changes_and_returns(facts))
@@ -299,11 +297,52 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns true if a client message must wait for the metered statement to finish.
-    pub(crate) fn holds_back(&self, tag: u8) -> bool {
-        self.enforcer.usage.runs_alone()
-            && self.replies.copy_in == CopyInState::No
+    pub(crate) fn holds_back(&self, tag: u8, usage: &PostgresUsage) -> bool {
+        usage.runs_alone()
+            && self.copy_in == CopyInState::No
             && !matches!(tag, b'd' | b'c' | b'f' | b'H')
     }
+}
+
+/// Returns true if this session has masks and the statement reads user relations.
+#[cold]
+pub(crate) fn reads_what_others_define(gate: &impl Gate, facts: &StatementFacts) -> bool {
+    let prepares = facts.statements == 1 && !facts.prepares.is_empty();
+    let of_users = |read: &RelationUse| read.oid >= FIRST_USER_OID;
+    !prepares && gate.hides_values() && facts.reads.iter().any(of_users)
+}
+
+/// Fails a COPY FROM STDIN that starts in a query which already exceeded a limit, so that the
+/// server does not wait for data.
+pub(crate) fn meter_copy_in(usage: &PostgresUsage, cx: &mut StepContext<'_>) -> FrameAction {
+    match &usage.meter {
+        Some(meter) if meter.stage != MeterStage::Counting => {
+            write::framed(b'f', cx.out.control(), |out| out.extend_from_slice(b"\0"));
+            FrameAction::Drop
+        }
+        _ => FrameAction::Pass,
+    }
+}
+
+/// Returns the reason and a hint if the limits on a data-changing statement cannot be enforced
+/// in this form.
+pub(crate) fn unboundable(
+    facts: &StatementFacts,
+    limits: &Limits,
+) -> Option<(&'static str, &'static str)> {
+    let limited = limits.rows_affected_max.is_some() || limits.counts_rows();
+    let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
+    if !limited || !(changes_rows(facts) || fills_table(facts) && is_delegated()) {
+        return None;
+    }
+    let transacts = facts.kinds.contains(&StatementKind::Transaction);
+    if transacts && facts.statements > 1 {
+        return Some((
+            "changed rows cannot be counted in a query string that begins or ends a transaction",
+            "send BEGIN and COMMIT by themselves",
+        ));
+    }
+    None
 }
 
 /// Returns the number of changed rows in a command tag.

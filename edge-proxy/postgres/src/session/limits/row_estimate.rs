@@ -12,7 +12,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::is_nameless;
-use crate::session::{Session, StepContext};
+use crate::session::{Session, StatementDecider, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
 const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
@@ -41,7 +41,9 @@ impl<G: Gate> Session<G> {
             estimate.answer = EstimateState::Said(rows);
         }
     }
+}
 
+impl<G: Gate> StatementDecider<'_, G> {
     /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
     /// decision is pending.
     pub(crate) fn rule_text(
@@ -49,19 +51,15 @@ impl<G: Gate> Session<G> {
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        if self
-            .freshness
-            .estimate
-            .as_ref()
-            .is_some_and(|e| matches!(e.answer, EstimateState::Awaited))
-        {
+        let Session { gate, freshness, .. } = self.session;
+        if freshness.estimate.as_ref().is_some_and(|e| matches!(e.answer, EstimateState::Awaited)) {
             return None;
         }
-        let decision = self.gate.rule(text, cx.now);
-        if self.freshness.reading == CatalogReloadState::Failed {
-            self.freshness.reading = CatalogReloadState::Done;
+        let decision = gate.rule(text, cx.now);
+        if freshness.reading == CatalogReloadState::Failed {
+            freshness.reading = CatalogReloadState::Done;
             if !is_nameless(&decision.facts, false) {
-                return Some(self.gate.refuse(
+                return Some(gate.refuse(
                     sqlstate::UNAVAILABLE,
                     "the database's catalog could not be read after this session ran DDL",
                     "retry; if the problem persists, contact the database's owner",
@@ -71,23 +69,24 @@ impl<G: Gate> Session<G> {
         if self.look_again(text, &decision, cx) {
             return None;
         }
-        if !self.gate.wants_estimate(&decision) {
+        let Session { gate, freshness, .. } = self.session;
+        if !gate.wants_estimate(&decision) {
             return Some(decision);
         }
         if let Some(PlannerEstimate { text: of, asked_at, answer: EstimateState::Said(rows) }) =
-            &self.freshness.estimate
+            &freshness.estimate
             && **of == *text
             && cx.now.since(*asked_at) <= ESTIMATE_AGE_MAX
         {
-            return Some(self.gate.rule_expecting(text, *rows, cx.now));
+            return Some(gate.rule_expecting(text, *rows, cx.now));
         }
-        self.freshness.estimate = Some(PlannerEstimate {
+        freshness.estimate = Some(PlannerEstimate {
             text: text.into(),
             asked_at: cx.now,
             answer: EstimateState::Awaited,
         });
         cx.out.effects.push(Effect::Estimate {
-            search_path: self.gate.names().search_path.clone(),
+            search_path: gate.names().search_path.clone(),
             // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
             text: String::from_utf8_lossy(decision.sent()).into_owned(),
             parameters: decision.facts.parameters,

@@ -22,11 +22,19 @@ use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision, SessionNames};
+use crate::session::protocol::ProtocolState;
 use crate::wire::frame;
 use crate::wire::write::DiagnosticFrame;
 
 /// The most settings that a session can carry to another connection.
 const SETTINGS_MAX: usize = 256;
+
+/// The database login that a session uses.
+#[derive(Debug, Default)]
+pub(crate) struct LoginState {
+    /// Set if the session connected as the restricted role or the writer role.
+    pub(crate) limited: Option<Box<LimitedSession>>,
+}
 
 /// The state of a session that connected as the restricted role or the writer role.
 #[derive(Debug)]
@@ -107,7 +115,7 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
         kind.as_str(),
         session.profile().database
     );
-    session.apart.login = Some(Box::new(LimitedSession {
+    session.login.limited = Some(Box::new(LimitedSession {
         kind,
         hint,
         log: TransactionLog::default(),
@@ -121,12 +129,13 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
 }
 
 /// Tracks a statement that is being forwarded.
-pub(super) fn note_forwarded<G: Gate>(
-    session: &mut Session<G>,
+pub(super) fn note_forwarded(
+    login_state: &mut LoginState,
     decision: &Arc<PostgresDecision>,
+    protocol: &ProtocolState,
     cx: &mut StepContext<'_>,
 ) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(login) = login_state.limited.as_deref_mut() else { return };
     let facts = &decision.facts;
     let reads_activity =
         facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
@@ -144,7 +153,7 @@ pub(super) fn note_forwarded<G: Gate>(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), message, hint)
         };
-        notice.put_in(session.freshness.charset, b'N', &mut cx.out.to_client);
+        notice.put_in(protocol.charset, b'N', &mut cx.out.to_client);
     }
     if login.kind != LoginKind::Writer {
         return;
@@ -163,15 +172,21 @@ pub(super) fn note_forwarded<G: Gate>(
 /// Starts the return to the writer role if the approved work is over. Call this after the server's replies
 /// while the session uses the main login.
 pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
-    let Some(login) = session.apart.login.as_deref() else { return };
+    let Some(login) = session.login.limited.as_deref() else { return };
     let has_run = login.visit.is_some() && login.transfer.is_none() && login.moves == 0;
     // The statements of a file share one connection, because they may share temporary tables.
     if has_run
         && session.is_idle()
         && session.ended.is_none()
         && !session.enforcer.usage.runs_alone()
-        && !is_within_change(session)
+        && !is_within_change(&session.changes, &session.gate)
     {
-        transfer::start(session, cx);
+        transfer::start(
+            &mut session.login,
+            &mut session.protocol,
+            &mut session.freshness,
+            &mut session.lease,
+            cx,
+        );
     }
 }

@@ -18,8 +18,13 @@ use crate::session::approval::change_statements::{
     belongs_to_change, digests, has_place, is_within_change,
 };
 use crate::session::approval::settings::{SettingChange, is_public};
+use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::probe::has_temporary_relations;
+use crate::session::login_change::LoginState;
 use crate::session::pipeline::LimitCheck;
-use crate::session::protocol::replies::TransactionStatus;
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{Session, StepContext};
 
 /// The most moves for one statement. Names resolve a little differently on each connection, so two
@@ -45,17 +50,17 @@ pub(crate) enum RouteStage {
     Execute,
 }
 
-fn writer<G>(session: &Session<G>) -> Option<&LimitedSession> {
-    session.apart.login.as_deref().filter(|login| login.kind == LoginKind::Writer)
+fn writer(login_state: &LoginState) -> Option<&LimitedSession> {
+    login_state.limited.as_deref().filter(|login| login.kind == LoginKind::Writer)
 }
 
-fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
-    login.log.can_move() && session.replies.transaction != TransactionStatus::Failed
+fn can_move(replies: &ReplyTracker, login: &LimitedSession) -> bool {
+    login.log.can_move() && replies.transaction != TransactionStatus::Failed
 }
 
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
-fn is_lone_maintenance<G>(session: &Session<G>, decision: &PostgresDecision) -> bool {
-    is_maintenance(&decision.facts) && session.replies.transaction == TransactionStatus::Idle
+fn is_lone_maintenance(replies: &ReplyTracker, decision: &PostgresDecision) -> bool {
+    is_maintenance(&decision.facts) && replies.transaction == TransactionStatus::Idle
 }
 
 /// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
@@ -75,8 +80,8 @@ fn uses_temporary(decision: &PostgresDecision) -> bool {
 
 /// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
 /// that name would mean a permanent relation or none.
-fn may_name_temporary<G: Gate>(session: &Session<G>, decision: &PostgresDecision) -> bool {
-    let temporary = &session.gate.names().temp_relations;
+fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
+    let temporary = &gate.names().temp_relations;
     if temporary.is_empty() {
         return false;
     }
@@ -111,7 +116,7 @@ pub(crate) fn route<G: Gate>(
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
-    let is_on_main = writer(session)?.visit.is_some();
+    let is_on_main = writer(&session.login)?.visit.is_some();
     // A held statement moves when its grant is used.
     let outcome = match (session.enforcer.admission.is_pending(), is_on_main) {
         (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
@@ -122,7 +127,7 @@ pub(crate) fn route<G: Gate>(
     match outcome {
         Ok(waits) => waits.then_some(LimitCheck::Wait),
         Err((what, next_step)) => {
-            session.apart.login.iter_mut().for_each(|login| login.moves = 0);
+            session.login.limited.iter_mut().for_each(|login| login.moves = 0);
             Some(LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, &what, next_step)))
         }
     }
@@ -140,12 +145,18 @@ fn from_writer<G: Gate>(
     match &decision.policy.verdict {
         Verdict::Deny(_) => Ok(false),
         Verdict::Hold(_) if !needs_more_rights(decision) => Ok(false),
-        Verdict::Hold(_) => check_request(session, decision, cx),
+        Verdict::Hold(_) => check_request(
+            &session.login,
+            decision,
+            &session.gate,
+            &mut session.protocol.replies,
+            cx,
+        ),
         Verdict::Allow => {
             // A plain read may be in an approved file by coincidence, so it does not start a move.
             let may_start_change = || {
-                let is_open = session.replies.transaction == TransactionStatus::Open
-                    || session.replies.series_open;
+                let is_open = session.protocol.replies.transaction == TransactionStatus::Open
+                    || session.protocol.replies.series_open;
                 (has_place(facts) || (is_open && !leaves_no_work(facts)))
                     && !session.gate.approved_ahead().is_empty()
             };
@@ -153,42 +164,55 @@ fn from_writer<G: Gate>(
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
-            if !session.replies.drained(cx) {
+            if !session.protocol.replies.drained(cx) {
                 return Ok(true);
             }
             if is_maintenance(facts)
                 && !facts.writes.is_empty()
-                && session.apart.changes.otherwise.change() == SettingChange::Any
+                && session.changes.otherwise.change() == SettingChange::Any
             {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
                 return Err((reason.to_owned(), "run it in a new session"));
             }
-            let is_free = writer(session).is_some_and(|login| can_move(session, login));
+            let is_free = writer(&session.login)
+                .is_some_and(|login| can_move(&session.protocol.replies, login));
             let moves = is_free
-                && !may_name_temporary(session, decision)
+                && !may_name_temporary(&session.gate, decision)
                 && (stops
-                    || is_lone_maintenance(session, decision)
-                    || belongs_to_change(session, decision));
-            if moves { change_login(session, cx) } else { Ok(false) }
+                    || is_lone_maintenance(&session.protocol.replies, decision)
+                    || belongs_to_change(&mut session.changes, decision, &session.gate));
+            if moves {
+                change_login(
+                    &mut session.login,
+                    &mut session.protocol,
+                    &mut session.freshness,
+                    &mut session.lease,
+                    cx,
+                )
+            } else {
+                Ok(false)
+            }
         }
     }
 }
 
 /// Refuses a held statement now if no approval could make it run.
-fn check_request<G: Gate>(
-    session: &mut Session<G>,
+fn check_request(
+    login_state: &LoginState,
     decision: &PostgresDecision,
+    gate: &impl Gate,
+    replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    if !session.replies.drained(cx) {
+    if !replies.drained(cx) {
         return Ok(true);
     }
-    let Some(login) = writer(session).filter(|_| !session.replies.has_failed()) else {
+    let Some(login) = writer(login_state).filter(|_| !replies.has_failed()) else {
         return Ok(false);
     };
     let elsewhere =
         "an approved statement that needs the main login runs on another connection, which has";
-    if may_name_temporary(session, decision) {
+    if may_name_temporary(gate, decision) {
         let next_step = "run it in a new session; if it needs the temporary table, submit both in one file with `writ approvals request`";
         return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
     }
@@ -219,23 +243,25 @@ fn from_main_login<G: Gate>(
     if (is_allowed
         && ((is_control(facts) && !shows_setting(decision))
             || stops_sessions(facts)
-            || is_lone_maintenance(session, decision)))
+            || is_lone_maintenance(&session.protocol.replies, decision)))
         || (is_held && stage == RouteStage::Execute)
     {
         return Ok(false);
     }
     // The position in a change depends on whether the earlier statements have run.
-    if !session.replies.drained(cx) {
+    if !session.protocol.replies.drained(cx) {
         return Ok(true);
     }
     if (is_held && needs_main_login(facts))
-        || ((is_held || is_allowed) && belongs_to_change(session, decision))
+        || ((is_held || is_allowed)
+            && belongs_to_change(&mut session.changes, decision, &session.gate))
     {
         return Ok(false);
     }
     // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
-    let needs_temporary = session.has_temporary_relations()
-        && (is_within_change(session) || may_name_temporary(session, decision));
+    let needs_temporary = has_temporary_relations(&session.gate)
+        && (is_within_change(&session.changes, &session.gate)
+            || may_name_temporary(&session.gate, decision));
     if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
         let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
         return Err((
@@ -245,9 +271,15 @@ fn from_main_login<G: Gate>(
     }
     if !needs_temporary
         && stage != RouteStage::Execute
-        && writer(session).is_some_and(|login| can_move(session, login))
+        && writer(&session.login).is_some_and(|login| can_move(&session.protocol.replies, login))
     {
-        return change_login(session, cx);
+        return change_login(
+            &mut session.login,
+            &mut session.protocol,
+            &mut session.freshness,
+            &mut session.lease,
+            cx,
+        );
     }
     match is_allowed && stage != RouteStage::Parse {
         true => Err((NOT_APPROVED.to_owned(), USE_A_FILE)),
@@ -257,8 +289,14 @@ fn from_main_login<G: Gate>(
 }
 
 /// Starts a move, or reports why the last one failed. No reply may be pending.
-fn change_login<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Routed {
-    let Some(login) = session.apart.login.as_deref_mut() else { return Ok(false) };
+fn change_login(
+    login_state: &mut LoginState,
+    protocol: &mut ProtocolState,
+    freshness: &mut FreshnessTracker,
+    lease: &mut ConnectionLease,
+    cx: &mut StepContext<'_>,
+) -> Routed {
+    let Some(login) = login_state.limited.as_deref_mut() else { return Ok(false) };
     if let Some(reason) = login.failure.take() {
         return Err((reason, USE_A_FILE));
     }
@@ -266,31 +304,32 @@ fn change_login<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> 
     if login.moves > MOVES_MAX {
         return Err((DIFFERS.to_owned(), "qualify its names with their schemas"));
     }
-    transfer::start(session, cx);
+    transfer::start(login_state, protocol, freshness, lease, cx);
     Ok(true)
 }
 
 /// Returns true if a held statement may move or is on the main login, and so needs its approval before its Bind.
 #[inline]
-pub(crate) fn is_admitted_at_bind<G: Gate>(
-    session: &Session<G>,
+pub(crate) fn is_admitted_at_bind(
+    login_state: &LoginState,
     decision: &PostgresDecision,
+    gate: &impl Gate,
 ) -> bool {
     matches!(decision.policy.verdict, Verdict::Hold(_))
-        && writer(session).is_some_and(|login| {
+        && writer(login_state).is_some_and(|login| {
             login.visit.is_some()
                 || needs_more_rights(decision)
-                || !session.gate.approved_ahead().is_empty()
+                || !gate.approved_ahead().is_empty()
         })
 }
 
 /// Returns the transaction's statements if a request for `decision` has to cover all of them. The flag is true if
 /// the statement cannot run in this transaction even with an approval.
-pub(crate) fn transaction_to_approve<G: Gate>(
-    session: &Session<G>,
+pub(crate) fn transaction_to_approve(
+    login_state: &LoginState,
     decision: &PostgresDecision,
 ) -> (Option<Vec<Arc<PostgresDecision>>>, bool) {
-    match writer(session) {
+    match writer(login_state) {
         Some(login) if login.visit.is_some() => (login.log.work(), false),
         Some(login) if needs_more_rights(decision) => (login.log.work(), !login.log.can_move()),
         Some(_) | None => (None, false),
@@ -307,20 +346,26 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
     let has_begun = held.recheck != RecheckState::Open;
-    if !has_begun && writer(session).is_some_and(|login| login.visit.is_none()) {
-        if !session.replies.drained(cx) {
+    if !has_begun && writer(&session.login).is_some_and(|login| login.visit.is_none()) {
+        if !session.protocol.replies.drained(cx) {
             return None;
         }
         // At Execute the portal exists, and cannot move.
         let is_free = protocol != ProtocolKind::Execute
-            && !may_name_temporary(session, decision)
-            && writer(session).is_some_and(|login| can_move(session, login));
+            && !may_name_temporary(&session.gate, decision)
+            && writer(&session.login)
+                .is_some_and(|login| can_move(&session.protocol.replies, login));
         let is_of_change = held.is_part_of_change();
         let is_needed = needs_more_rights(decision);
-        if is_free
-            && (is_needed || (is_of_change && session.apart.changes.is_granted_on_main_login()))
-        {
-            let refused = change_login(session, cx).err()?;
+        if is_free && (is_needed || (is_of_change && session.changes.is_granted_on_main_login())) {
+            let refused = change_login(
+                &mut session.login,
+                &mut session.protocol,
+                &mut session.freshness,
+                &mut session.lease,
+                cx,
+            )
+            .err()?;
             return Some(Err(refused.0));
         }
         if is_needed {
@@ -330,8 +375,8 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
     // C4: the names were resolved on another connection when the statement was approved.
     let is_same = held.decision().sent() == decision.sent()
         && held.decision().policy.rules == decision.policy.rules;
-    if !is_same && writer(session).is_some_and(|login| login.visit.is_some()) {
+    if !is_same && writer(&session.login).is_some_and(|login| login.visit.is_some()) {
         return Some(Err(DIFFERS.to_owned()));
     }
-    session.sealed(&mut held.recheck, decision, protocol, cx)
+    session.decider().sealed(&mut held.recheck, decision, protocol, cx)
 }

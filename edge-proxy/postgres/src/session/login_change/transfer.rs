@@ -13,10 +13,13 @@ use writ_model::sqlstate;
 use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
 use crate::gate::{Gate, SessionNames};
 use crate::outbox::Effect;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{PROBE, Probe, REPLIES, write_probe};
+use crate::session::login_change::LoginState;
 use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::TransactionStatus;
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{Session, StepContext};
 use crate::wire::{frame, write};
 
@@ -104,29 +107,40 @@ fn begin_like(row: &[u8], has_read: bool) -> Result<String, &'static str> {
 }
 
 /// Sends statements of the edge's own. Their Sync also ends the client's series, which has changed nothing.
-fn send<G: Gate>(session: &mut Session<G>, texts: &[String], cx: &mut StepContext<'_>) {
+fn send(
+    tracker: &mut ReplyTracker,
+    texts: &[String],
+    freshness: &mut FreshnessTracker,
+    cx: &mut StepContext<'_>,
+) {
     let out = cx.out.control();
     texts.iter().for_each(|text| write_probe(PROBE, text, out));
     write::bare(b'S', out);
-    let replies = &mut session.replies;
+    let replies = tracker;
     replies.pending.extend((0..REPLIES * texts.len()).map(|_| PendingReply::Own { last: false }));
     replies.pending.push_back(PendingReply::OwnSync);
     (replies.series_open, replies.flushed) = (false, true);
-    session.freshness.probe = Some(Probe::login_change());
+    freshness.probe = Some(Probe::login_change());
 }
 
 /// Starts to move the session to its other login. No reply may be pending.
-pub(super) fn start<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+pub(super) fn start(
+    login_state: &mut LoginState,
+    protocol: &mut ProtocolState,
+    freshness: &mut FreshnessTracker,
+    lease_state: &mut ConnectionLease,
+    cx: &mut StepContext<'_>,
+) {
+    let Some(login) = login_state.limited.as_deref_mut() else { return };
     let is_unchanged =
         login.visit.as_ref().map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
-    let lease = session.lease.set_aside(&session.prepared);
+    let lease = lease_state.set_aside(&protocol.prepared);
     login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore: Vec::new() });
-    if is_unchanged && session.replies.is_quiet() {
+    if is_unchanged && protocol.replies.is_quiet() {
         return connect(login, Vec::new(), cx);
     }
     let texts = [READ_TRANSACTION.to_owned(), read_settings(login)];
-    send(session, &texts, cx);
+    send(&mut protocol.replies, &texts, freshness, cx);
 }
 
 fn connect(login: &mut LimitedSession, restore: Vec<String>, cx: &mut StepContext<'_>) {
@@ -145,7 +159,7 @@ pub(crate) fn on_rows<G: Gate>(
     rows: &[Vec<u8>],
     cx: &mut StepContext<'_>,
 ) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(login) = session.login.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
     let settings = |rows: &[Vec<u8>]| -> Vec<String> {
         let named = login.settings.iter().zip(values(rows));
@@ -158,9 +172,14 @@ pub(crate) fn on_rows<G: Gate>(
             else {
                 login.failure =
                     Some("the session has too many settings to move to another login".to_owned());
-                return finish(session);
+                return finish(
+                    &mut session.login,
+                    &session.protocol.replies,
+                    &mut session.freshness,
+                    &mut session.lease,
+                );
             };
-            if session.replies.transaction == TransactionStatus::Idle {
+            if session.protocol.replies.transaction == TransactionStatus::Idle {
                 let restore = settings(rest);
                 return connect(login, restore, cx);
             }
@@ -168,12 +187,17 @@ pub(crate) fn on_rows<G: Gate>(
                 Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
                 Err(reason) => {
                     login.failure = Some(reason.to_owned());
-                    return finish(session);
+                    return finish(
+                        &mut session.login,
+                        &session.protocol.replies,
+                        &mut session.freshness,
+                        &mut session.lease,
+                    );
                 }
             }
             // Its locks would block the other connection.
             let texts = ["ROLLBACK".to_owned(), read_settings(login)];
-            send(session, &texts, cx);
+            send(&mut session.protocol.replies, &texts, &mut session.freshness, cx);
         }
         TransferStep::RollingBack { begin } => {
             let mut restore = settings(rows);
@@ -186,7 +210,12 @@ pub(crate) fn on_rows<G: Gate>(
             restore.extend(login.log.replay().unwrap_or_default());
             connect(login, restore, cx);
         }
-        TransferStep::Restoring => finish(session),
+        TransferStep::Restoring => finish(
+            &mut session.login,
+            &session.protocol.replies,
+            &mut session.freshness,
+            &mut session.lease,
+        ),
         TransferStep::Connecting => {
             session.end_with(
                 sqlstate::UNAVAILABLE,
@@ -205,7 +234,7 @@ pub fn on_connected<G: Gate>(
     connected: Result<&SessionNames, String>,
     cx: &mut StepContext<'_>,
 ) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(login) = session.login.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
     match connected {
         Ok(names) => {
@@ -224,12 +253,18 @@ pub fn on_connected<G: Gate>(
         }
         Err(reason) => login.failure = Some(reason),
     }
-    restore(session, cx);
+    restore(
+        &mut session.login,
+        &mut session.protocol.replies,
+        &mut session.freshness,
+        &mut session.lease,
+        cx,
+    );
 }
 
 /// Reports that [`Effect::ReturnToWriter`] is done. Call [`Session::on_client`] afterwards.
 pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(login) = session.login.limited.as_deref_mut() else { return };
     let (Some(transfer), Some(visit)) = (&mut login.transfer, login.visit.take()) else { return };
     transfer.lease = visit.lease;
     if let ConnectionLease::Shared { pin, backend } = &mut transfer.lease {
@@ -237,40 +272,57 @@ pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
             pin.get_or_insert("SET");
         }
         // Only PREPARE leaves names that the lease does not track, and it has pinned the connection.
-        if visit.has_deallocated && !session.prepared.by_sql.is_empty() {
+        if visit.has_deallocated && !session.protocol.prepared.by_sql.is_empty() {
             transfer.restore.push("DEALLOCATE ALL".to_owned());
             backend.doubt();
         }
     }
     session.enforcer.recorder.set_role(None);
     session.gate.set_names(SessionNames::clone(&visit.names));
-    restore(session, cx);
+    restore(
+        &mut session.login,
+        &mut session.protocol.replies,
+        &mut session.freshness,
+        &mut session.lease,
+        cx,
+    );
 }
 
-fn restore<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+fn restore(
+    login_state: &mut LoginState,
+    replies: &mut ReplyTracker,
+    freshness: &mut FreshnessTracker,
+    lease: &mut ConnectionLease,
+    cx: &mut StepContext<'_>,
+) {
     let Some(transfer) =
-        session.apart.login.as_deref_mut().and_then(|login| login.transfer.as_mut())
+        login_state.limited.as_deref_mut().and_then(|login| login.transfer.as_mut())
     else {
         return;
     };
     let texts = std::mem::take(&mut transfer.restore);
     if texts.is_empty() {
-        return finish(session);
+        return finish(login_state, replies, freshness, lease);
     }
     transfer.step = TransferStep::Restoring;
-    send(session, &texts, cx);
+    send(replies, &texts, freshness, cx);
 }
 
 /// Ends the move, so that the client's messages are processed again.
-fn finish<G: Gate>(session: &mut Session<G>) {
-    let Some(login) = session.apart.login.as_deref_mut() else { return };
+fn finish(
+    login_state: &mut LoginState,
+    replies: &ReplyTracker,
+    freshness: &mut FreshnessTracker,
+    lease: &mut ConnectionLease,
+) {
+    let Some(login) = login_state.limited.as_deref_mut() else { return };
     let Some(transfer) = login.transfer.take() else { return };
-    session.lease = transfer.lease;
-    if session.replies.transaction == TransactionStatus::Idle {
+    *lease = transfer.lease;
+    if replies.transaction == TransactionStatus::Idle {
         login.log.keep_last(0);
     }
     // The settings may have changed name resolution or the encoding.
     if !login.settings.is_empty() {
-        session.freshness.stale.names_changed();
+        freshness.stale.names_changed();
     }
 }

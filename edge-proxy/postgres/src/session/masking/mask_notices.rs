@@ -8,7 +8,10 @@ use writ_sql::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::pre_approval::works_on_masks;
-use crate::session::{Session, StepContext};
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::masking::MaskingState;
+use crate::session::protocol::ProtocolState;
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::DiagnosticFrame;
 
@@ -36,20 +39,36 @@ impl WrittenBackValues<'_> {
 struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
 
 impl<G: Gate> Session<G> {
+    /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
+    pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
+        let notice = DiagnosticMessage {
+            severity: "WARNING",
+            code: SqlState("01000"),
+            message: format!("nothing was stopped: you have no session {process_id} at this edge"),
+            detail: String::new(),
+            hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
+        };
+        tell(&self.protocol, &notice, &mut self.enforcer.usage, cx);
+    }
+}
+
+impl MaskingState {
     /// Tells the client which columns a statement leaves unchanged because their new value is a
     /// mask. `bind` has the statement's formats and values.
     pub(crate) fn tell_written_back(
         &mut self,
         decision: &PostgresDecision,
         bind: &[u8],
+        protocol: &ProtocolState,
+        enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
         if decision.rewritten.is_none() && decision.written_back.is_empty() {
             return;
         }
         if decision.reads_masks() {
-            self.tell_masks_stored(decision, cx);
-            self.tell_computed_on_masks(decision, cx);
+            tell_masks_stored(protocol, decision, enforcer, cx);
+            self.tell_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
         }
         if decision.written_back.is_empty() {
             return;
@@ -71,47 +90,17 @@ impl<G: Gate> Session<G> {
             detail: "the new value is the mask that you are shown in place of the real one".into(),
             hint: "omit masked columns, or write a different value to change them".into(),
         };
-        self.tell(&notice, cx);
-    }
-
-    /// Warns the client if masked values are written to a table or a dump.
-    fn tell_masks_stored(&mut self, decision: &PostgresDecision, cx: &mut StepContext<'_>) {
-        let dumps = || {
-            let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
-            copies && self.enforcer.recorder.profile().application_name == DUMP
-        };
-        let (what, hint) = if works_on_masks(decision) {
-            (
-                "the statement operates on masked values, not on the real ones",
-                "have someone with unmasked access run it",
-            )
-        } else if dumps() {
-            (
-                "the dump contains masked values and cannot be used as a backup",
-                "run the dump as a principal with unmasked access",
-            )
-        } else {
-            return;
-        };
-        let read =
-            decision.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
-        // `excluded.column` counts as a read, but it is the client's own value.
-        if decision.facts.rows.upserts && read.clone().next().is_none() {
-            return;
-        }
-        let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
-        let notice = DiagnosticMessage {
-            severity: "NOTICE",
-            code: SqlState("00000"),
-            message: what.into(),
-            detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
-            hint: hint.into(),
-        };
-        self.tell(&notice, cx);
+        tell(protocol, &notice, &mut enforcer.usage, cx);
     }
 
     /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
-    fn tell_computed_on_masks(&mut self, decision: &PostgresDecision, cx: &mut StepContext<'_>) {
+    fn tell_computed_on_masks(
+        &mut self,
+        decision: &PostgresDecision,
+        protocol: &ProtocolState,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
         // Writes already get a notice every time.
         let Some(columns) =
             decision.masking.computed_on.as_deref().filter(|_| !works_on_masks(decision))
@@ -119,10 +108,10 @@ impl<G: Gate> Session<G> {
             return;
         };
         for column in columns {
-            if self.apart.noticed.contains(column) {
+            if self.noticed.contains(column) {
                 continue;
             }
-            self.apart.noticed.insert(column.clone());
+            self.noticed.insert(column.clone());
             let notice = DiagnosticMessage {
                 severity: "NOTICE",
                 code: SqlState("00000"),
@@ -132,27 +121,60 @@ impl<G: Gate> Session<G> {
                 detail: String::new(),
                 hint: "ask an administrator for unmasked access if you need the true result".into(),
             };
-            self.tell(&notice, cx);
+            tell(protocol, &notice, usage, cx);
         }
     }
+}
 
-    /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
-    pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
-        let notice = DiagnosticMessage {
-            severity: "WARNING",
-            code: SqlState("01000"),
-            message: format!("nothing was stopped: you have no session {process_id} at this edge"),
-            detail: String::new(),
-            hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
-        };
-        self.tell(&notice, cx);
+/// Warns the client if masked values are written to a table or a dump.
+fn tell_masks_stored(
+    protocol: &ProtocolState,
+    decision: &PostgresDecision,
+    enforcer: &mut PostgresEnforcer,
+    cx: &mut StepContext<'_>,
+) {
+    let dumps = || {
+        let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
+        copies && enforcer.recorder.profile().application_name == DUMP
+    };
+    let (what, hint) = if works_on_masks(decision) {
+        (
+            "the statement operates on masked values, not on the real ones",
+            "have someone with unmasked access run it",
+        )
+    } else if dumps() {
+        (
+            "the dump contains masked values and cannot be used as a backup",
+            "run the dump as a principal with unmasked access",
+        )
+    } else {
+        return;
+    };
+    let read = decision.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
+    // `excluded.column` counts as a read, but it is the client's own value.
+    if decision.facts.rows.upserts && read.clone().next().is_none() {
+        return;
     }
+    let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
+    let notice = DiagnosticMessage {
+        severity: "NOTICE",
+        code: SqlState("00000"),
+        message: what.into(),
+        detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
+        hint: hint.into(),
+    };
+    tell(protocol, &notice, &mut enforcer.usage, cx);
+}
 
-    fn tell(&mut self, notice: &DiagnosticMessage, cx: &mut StepContext<'_>) {
-        let start = cx.out.to_client.len();
-        notice.put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
-        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
-    }
+fn tell(
+    protocol: &ProtocolState,
+    notice: &DiagnosticMessage,
+    usage: &mut PostgresUsage,
+    cx: &mut StepContext<'_>,
+) {
+    let start = cx.out.to_client.len();
+    notice.put_in(protocol.charset, b'N', &mut cx.out.to_client);
+    usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
 }
 
 /// Returns the error that replaces the server's if it rejected a row that contains masks.

@@ -8,3 +8,15 @@ pub(super) mod running_access;
 pub(super) mod screened_write_back;
 pub(super) mod screening;
 pub(super) mod server_messages;
+
+use crate::session::masking::rollback_oracle::UncommittedGuesses;
+use crate::session::masking::screening::ScreeningState;
+
+/// The state that keeps masked values out of a session's results, errors and row counts.
+#[derive(Debug, Default)]
+pub(crate) struct MaskingState {
+    pub(crate) screening: ScreeningState,
+    pub(crate) guesses: UncommittedGuesses,
+    /// The masked columns that the client has had a notice about.
+    pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
+}

@@ -12,8 +12,12 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision, RetainedColumn};
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{SQL_PREPARED_MAX, Session, StepContext};
+use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::probe::has_temporary_relations;
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::masking::screening::ScreeningState;
+use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{SQL_PREPARED_MAX, Session, StatementDecider, StepContext};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
@@ -100,46 +104,71 @@ impl RetainedData {
     }
 }
 
-impl<G: Gate> Session<G> {
+impl<G: Gate> StatementDecider<'_, G> {
+    /// Ends the session if its temporary relations hold values that the principal may no longer
+    /// see, because the edge cannot tell which statements read them. Returns true if the session
+    /// ended.
+    pub(crate) fn ends_with_stored(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let Session { gate, masking, .. } = self.session;
+        let stamp = gate.stamp();
+        let Some(taken) = masking.screening.taken() else { return false };
+        if taken.stored.is_empty() || std::mem::replace(&mut taken.compared, stamp) == stamp {
+            return false;
+        }
+        let lost = taken.stored.values().any(|column| gate.is_narrower(column));
+        if lost {
+            let why = "this session has temporary tables with values that are now masked for you";
+            self.session.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
+        }
+        lost
+    }
+}
+
+impl ScreeningState {
     /// Removes the cursors that a completed statement closed.
-    pub(crate) fn note_cursors(&mut self, facts: &StatementFacts) {
-        self.enforcer.usage.note_cursors(facts);
-        self.screening.taken().into_iter().for_each(|taken| taken.note(facts));
+    pub(crate) fn note_cursors(&mut self, facts: &StatementFacts, usage: &mut PostgresUsage) {
+        usage.note_cursors(facts);
+        self.taken().into_iter().for_each(|taken| taken.note(facts));
     }
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
-    pub(crate) fn drop_cursors(&mut self) {
-        self.enforcer.usage.drop_cursors();
-        self.screening.taken().into_iter().for_each(RetainedData::end_transaction);
+    pub(crate) fn drop_cursors(&mut self, usage: &mut PostgresUsage) {
+        usage.drop_cursors();
+        self.taken().into_iter().for_each(RetainedData::end_transaction);
     }
 
     /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
     /// relation.
-    pub(crate) fn note_taken(&mut self, decision: &Arc<PostgresDecision>) {
+    pub(crate) fn note_taken(
+        &mut self,
+        decision: &Arc<PostgresDecision>,
+        gate: &impl Gate,
+        freshness: &FreshnessTracker,
+    ) {
         let facts = &decision.facts;
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
                 decision: Arc::clone(decision),
-                columns: self.gate.columns_taken(facts),
-                stamp: self.gate.stamp(),
+                columns: gate.columns_taken(facts),
+                stamp: gate.stamp(),
                 hold: *hold,
                 made: false,
             };
-            let known = self.screening.take().cursors.entry(name.as_bytes().into()).or_default();
+            let known = self.take().cursors.entry(name.as_bytes().into()).or_default();
             if known.len() < SQL_PREPARED_MAX {
                 known.push(opened);
             }
         }
-        let may_store = self.freshness.stale.names || self.has_temporary_relations();
+        let may_store = freshness.stale.names || has_temporary_relations(gate);
         if may_store && !facts.reads.is_empty() && facts.kinds.iter().any(|kind| kind.changes()) {
-            let columns = self.gate.columns_taken(facts).into_iter();
+            let columns = gate.columns_taken(facts).into_iter();
             // Track only sensitive columns that the principal was allowed to read unmasked.
             let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());
             let by_place = by_right.map(|column| ((column.relation, column.column), column));
             let mut by_place = by_place.peekable();
             if by_place.peek().is_some() {
-                self.screening.take().stored.extend(by_place);
+                self.take().stored.extend(by_place);
             }
         }
     }
@@ -149,32 +178,34 @@ impl<G: Gate> Session<G> {
     pub(crate) fn fetches_outdated(
         &mut self,
         decision: &PostgresDecision,
+        gate: &mut impl Gate,
+        replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let stamp = self.gate.stamp();
+        let stamp = gate.stamp();
         let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
             && !(decision.facts.statements == 1
                 && decision.facts.session.contains(&SessionEffect::Undo))
-            && self.replies.transaction != TransactionStatus::Failed;
-        let run = self.screening.taken().map(|taken| taken.run_by(&decision.facts, ends));
+            && replies.transaction != TransactionStatus::Failed;
+        let run = self.taken().map(|taken| taken.run_by(&decision.facts, ends));
         for name in run.unwrap_or_default() {
-            let known = self.screening.taken().and_then(|taken| taken.cursors.get_mut(&name));
+            let known = self.taken().and_then(|taken| taken.cursors.get_mut(&name));
             let Some(known) = known else { continue };
             let mut replaced = false;
             // At the limit, further cursors with this name were not tracked.
             let mut outdated = known.len() >= SQL_PREPARED_MAX;
             for opened in known.iter_mut().filter(|opened| opened.stamp != stamp) {
                 let before = Arc::clone(&opened.decision);
-                let now = self.gate.rule_execute(decision, &[Some(Arc::clone(&before))], cx.now);
+                let now = gate.rule_execute(decision, &[Some(Arc::clone(&before))], cx.now);
                 let denied = match now.policy.verdict {
                     Verdict::Allow => false,
                     Verdict::Hold(_) => matches!(before.policy.verdict, Verdict::Allow),
                     Verdict::Deny(_) => true,
                 };
-                let narrower = opened.columns.iter().any(|column| self.gate.is_narrower(column));
+                let narrower = opened.columns.iter().any(|column| gate.is_narrower(column));
                 if denied || narrower {
                     outdated = true;
-                } else if opened.runs_users_code() && !self.gate.code_may_run(&before.facts) {
+                } else if opened.runs_users_code() && !gate.code_may_run(&before.facts) {
                     replaced = true;
                 } else {
                     opened.stamp = stamp;
@@ -190,25 +221,8 @@ impl<G: Gate> Session<G> {
                     "the cursor {name} calls functions that may not run under the current names and definitions"
                 ),
             };
-            return Some(self.gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
+            return Some(gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
         }
         None
-    }
-
-    /// Ends the session if its temporary relations hold values that the principal may no longer
-    /// see, because the edge cannot tell which statements read them. Returns true if the session
-    /// ended.
-    pub(crate) fn ends_with_stored(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let stamp = self.gate.stamp();
-        let Some(taken) = self.screening.taken() else { return false };
-        if taken.stored.is_empty() || std::mem::replace(&mut taken.compared, stamp) == stamp {
-            return false;
-        }
-        let lost = taken.stored.values().any(|column| self.gate.is_narrower(column));
-        if lost {
-            let why = "this session has temporary tables with values that are now masked for you";
-            self.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
-        }
-        lost
     }
 }

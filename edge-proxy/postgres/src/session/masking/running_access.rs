@@ -19,8 +19,13 @@ const WRITE_GRACE: DurationMs = DurationMs(250);
 /// before a cancel request arrives, and then be reported as errors (E10).
 pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<DurationMs> {
     let left = WRITE_GRACE.0.checked_sub(now.since(session.running_since()?).0)?;
-    let mut running =
-        session.replies.pending.iter().filter_map(PendingReply::run).map(|run| &run.decision);
+    let mut running = session
+        .protocol
+        .replies
+        .pending
+        .iter()
+        .filter_map(PendingReply::run)
+        .map(|run| &run.decision);
     running
         .all(|it| {
             it.facts.may_write() && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
@@ -31,33 +36,38 @@ pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<Dura
 /// Returns the reason why the session must end, if a statement in flight may no longer run as it was
 /// forwarded. The caller cancels the statement, and ends the session.
 pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Option<String> {
-    let running = session.replies.pending.iter().filter_map(PendingReply::run);
+    let Session { gate, protocol, freshness, masking, .. } = session;
+    let running = protocol.replies.pending.iter().filter_map(PendingReply::run);
     let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
     let running: Vec<Arc<PostgresDecision>> = running.collect();
     if running.is_empty() {
         return None;
     }
-    let stamp = session.gate.stamp();
-    if let Err(reason) = session.gate.refresh(cx.now) {
+    let stamp = gate.stamp();
+    if let Err(reason) = gate.refresh(cx.now) {
         return Some(reason);
     }
-    if session.gate.stamp() != stamp {
-        session.note_refreshed();
+    if gate.stamp() != stamp {
+        freshness.ddl_race.note_refreshed(&protocol.replies);
     }
     // New definitions and their classifications are a matter for `ddl_race`, which keeps the session.
-    if !session.gate.take_access_change() {
+    if !gate.take_access_change() {
         return None;
     }
-    let names = Arc::clone(session.gate.names());
+    let names = Arc::clone(gate.names());
     let is_lost = |before: &Arc<PostgresDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.
-        let now = session.gate.rule_execute(before, &[], cx.now);
+        let now = gate.rule_execute(before, &[], cx.now);
         let is_denied = matches!(now.policy.verdict, Verdict::Deny(_));
         (is_denied && now.sqlstate != sqlstate::UNAVAILABLE)
-            || (!before.facts.cursors.is_empty() && session.fetches_outdated(before, cx).is_some())
-            || statements_run_by(session, before)
+            || (!before.facts.cursors.is_empty()
+                && masking
+                    .screening
+                    .fetches_outdated(before, gate, &protocol.replies, cx)
+                    .is_some())
+            || statements_run_by(&protocol.prepared, before)
                 .iter()
-                .any(|before| masks_more(before, &session.gate.rule_as(before, &names, cx.now)))
+                .any(|before| masks_more(before, &gate.rule_as(before, &names, cx.now)))
     };
     running.iter().any(is_lost).then(|| ENDED.to_owned())
 }

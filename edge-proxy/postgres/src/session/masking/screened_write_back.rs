@@ -7,7 +7,6 @@ use writ_model::{ColumnRef, sqlstate};
 use writ_sql::GivenValue;
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::Session;
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
 
@@ -69,14 +68,14 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
 #[inline]
-pub(in crate::session) fn refusal<G: Gate>(
-    session: &mut Session<G>,
+pub(in crate::session) fn refusal(
+    gate: &mut impl Gate,
     decision: &PostgresDecision,
     bind: &[u8],
 ) -> Option<LimitCheck> {
     let columns = decision.masking.replaces_screened.as_deref()?;
     writes_screened_text(decision, columns, bind).then(|| {
-        LimitCheck::Refused(session.gate.refuse(
+        LimitCheck::Refused(gate.refuse(
             sqlstate::REFUSED,
             "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",
             &format!("save only the columns that you changed; to store that text on purpose, add {VERBATIM} to the statement"),

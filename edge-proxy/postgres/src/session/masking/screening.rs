@@ -13,8 +13,12 @@ use super::plan_costs;
 use super::retained_access::RetainedData;
 use crate::gate::{Gate, PostgresDecision};
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::masking::server_messages::put_parts;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::upstream::put;
+use crate::session::{ReplyHandler, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
 
@@ -52,26 +56,28 @@ impl ScreeningState {
     pub(crate) fn take(&mut self) -> &mut RetainedData {
         &mut self.kept.get_or_insert_default().taken
     }
-}
 
-impl<G: Gate> Session<G> {
     /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
     pub(crate) fn screen_of(&self, decision: &PostgresDecision) -> Option<Arc<ScreeningRules>> {
         if decision.screen.is_some() {
             return decision.screen.clone();
         }
         let fetches = |cursor: &CursorUse| matches!(cursor, CursorUse::Fetch(_));
-        let kept = self.screening.kept.as_deref()?;
+        let kept = self.kept.as_deref()?;
         let fetched = kept.cursors.as_ref().filter(|_| decision.facts.cursors.iter().any(fetches));
         fetched.or(kept.stored.as_ref()).map(Arc::clone)
     }
 
     /// Returns the screening for the next server message, which has this tag.
-    pub(crate) fn screened_now(&self, tag: u8) -> Option<Arc<ScreeningRules>> {
+    pub(crate) fn screened_now(
+        &self,
+        tag: u8,
+        replies: &ReplyTracker,
+    ) -> Option<Arc<ScreeningRules>> {
         if !matches!(tag, b'D' | b'd' | b'T' | b'H') {
             return None;
         }
-        match self.replies.pending.front() {
+        match replies.pending.front() {
             Some(PendingReply::Query(run) | PendingReply::Execute(run)) => {
                 self.screen_of(&run.decision)
             }
@@ -79,6 +85,91 @@ impl<G: Gate> Session<G> {
         }
     }
 
+    /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
+    /// are screened when they are read later.
+    pub(crate) fn note_screened(&mut self, decision: &PostgresDecision) {
+        let Some(screen) = decision.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
+            return;
+        };
+        let facts = &decision.facts;
+        let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
+        if facts.cursors.iter().any(declares) {
+            add(&mut self.kept.get_or_insert_default().cursors, screen);
+        }
+        if facts.kinds.iter().any(|kind| kind.changes()) {
+            add(&mut self.kept.get_or_insert_default().stored, screen);
+        }
+    }
+
+    /// Sends Describe for a portal before its Execute, if its results are screened.
+    pub(crate) fn describe_screened(
+        &self,
+        portal: &[u8],
+        decision: &PostgresDecision,
+        replies: &mut ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) {
+        if self.screen_of(decision).is_some() {
+            write::describe_portal(portal, cx.out.control());
+            replies.pending.push_back(PendingReply::Description);
+        }
+    }
+
+    /// Handles the reply to the edge's own Describe.
+    pub(crate) fn own_description(&mut self, tag: u8, body: &[u8], replies: &mut ReplyTracker) {
+        replies.pending.pop_front();
+        // The Execute that asked for it comes next.
+        match tag {
+            b'T' => self.note_columns(body, replies),
+            _ => self.plan = ScreeningPlan::default(),
+        }
+    }
+
+    fn note_columns(&mut self, description: &[u8], replies: &ReplyTracker) {
+        if let Some(screen) = self.screened_now(b'T', replies) {
+            self.plan = ScreeningPlan::of(&screen, description);
+        }
+    }
+
+    /// Screens and forwards one complete message.
+    pub(crate) fn screened_frame(
+        &mut self,
+        screen: &ScreeningRules,
+        whole: &[u8],
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        let start = cx.out.to_client.len();
+        let tag = whole.first().copied().unwrap_or_default();
+        match (screen.adds_costs && tag == b'D')
+            .then(|| plan_costs::row(frame::body(whole)))
+            .flatten()
+        {
+            Some(row) => put_parts(usage, b'D', &[&row], cx),
+            None => put(usage, whole, cx),
+        }
+        match tag {
+            b'T' => return self.note_columns(frame::body(whole), replies),
+            b'H' => {
+                self.binary_copy = frame::body(whole).first() == Some(&1);
+                return;
+            }
+            _ => {}
+        }
+        usage.rows_seen += u64::from(usage.counting);
+        let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
+        let Some(detect) = gate.detect() else { return };
+        let hidden = match tag {
+            b'D' => screen::row(passed, &self.plan, screen, detect),
+            _ => screen::copied(passed, self.binary_copy, screen, detect),
+        };
+        cx.out.values_screened += hidden;
+    }
+}
+
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
     /// large.
     pub(crate) fn has_whole(
@@ -91,89 +182,10 @@ impl<G: Gate> Session<G> {
         if bytes > SCREENED_ROW_BYTES_MAX {
             let text =
                 format!("a row of {bytes} bytes is too large to be screened for sensitive values");
-            self.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
+            self.session.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
             return false;
         }
         rest.len() >= bytes
-    }
-
-    /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
-    /// are screened when they are read later.
-    pub(crate) fn note_screened(&mut self, decision: &PostgresDecision) {
-        let Some(screen) = decision.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
-            return;
-        };
-        let facts = &decision.facts;
-        let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
-        if facts.cursors.iter().any(declares) {
-            add(&mut self.screening.kept.get_or_insert_default().cursors, screen);
-        }
-        if facts.kinds.iter().any(|kind| kind.changes()) {
-            add(&mut self.screening.kept.get_or_insert_default().stored, screen);
-        }
-    }
-
-    /// Sends Describe for a portal before its Execute, if its results are screened.
-    pub(crate) fn describe_screened(
-        &mut self,
-        portal: &[u8],
-        decision: &PostgresDecision,
-        cx: &mut StepContext<'_>,
-    ) {
-        if self.screen_of(decision).is_some() {
-            write::describe_portal(portal, cx.out.control());
-            self.replies.pending.push_back(PendingReply::Description);
-        }
-    }
-
-    /// Handles the reply to the edge's own Describe.
-    pub(crate) fn own_description(&mut self, tag: u8, body: &[u8]) {
-        self.replies.pending.pop_front();
-        // The Execute that asked for it comes next.
-        match tag {
-            b'T' => self.note_columns(body),
-            _ => self.screening.plan = ScreeningPlan::default(),
-        }
-    }
-
-    fn note_columns(&mut self, description: &[u8]) {
-        if let Some(screen) = self.screened_now(b'T') {
-            self.screening.plan = ScreeningPlan::of(&screen, description);
-        }
-    }
-
-    /// Screens and forwards one complete message.
-    pub(crate) fn screened_frame(
-        &mut self,
-        screen: &ScreeningRules,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) {
-        let start = cx.out.to_client.len();
-        let tag = whole.first().copied().unwrap_or_default();
-        match (screen.adds_costs && tag == b'D')
-            .then(|| plan_costs::row(frame::body(whole)))
-            .flatten()
-        {
-            Some(row) => self.put_parts(b'D', &[&row], cx),
-            None => self.put(whole, cx),
-        }
-        match tag {
-            b'T' => return self.note_columns(frame::body(whole)),
-            b'H' => {
-                self.screening.binary_copy = frame::body(whole).first() == Some(&1);
-                return;
-            }
-            _ => {}
-        }
-        self.enforcer.usage.rows_seen += u64::from(self.enforcer.usage.counting);
-        let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
-        let Some(detect) = self.gate.detect() else { return };
-        let hidden = match tag {
-            b'D' => screen::row(passed, &self.screening.plan, screen, detect),
-            _ => screen::copied(passed, self.screening.binary_copy, screen, detect),
-        };
-        cx.out.values_screened += hidden;
     }
 }
 

@@ -8,8 +8,13 @@ use writ_model::sqlstate::SqlState;
 use crate::gate::Gate;
 use crate::message_redaction::{MARKER, RedactionRules, cleared, without_quoted};
 use crate::screen::ValueDetector;
+use crate::session::freshness::ddl_race::DdlRaceDetector;
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::upstream::put;
+use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame};
 
@@ -46,150 +51,180 @@ const WITHOUT_VALUES: [&[u8]; 9] =
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
 /// stored expressions on them.
-fn may_quote_masked<G: Gate>(session: &Session<G>) -> bool {
-    let front = session.replies.pending.front().and_then(PendingReply::run);
+fn may_quote_masked(gate: &impl Gate, replies: &ReplyTracker, ddl_race: &DdlRaceDetector) -> bool {
+    let front = replies.pending.front().and_then(PendingReply::run);
     let maintains = front.is_some_and(|run| {
         run.decision.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
     });
-    (maintains || (front.is_some() && session.ddl_race.has_lost_race))
-        && session.gate.hides_values()
+    (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.hides_values()
 }
 
-impl<G: Gate> Session<G> {
+impl<G: Gate> ReplyHandler<'_, G> {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
     pub(crate) fn notification(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         // Nothing else refreshes the configuration between statements, and a session may listen for
         // days.
-        if self.replies.pending.is_empty() && !self.fresh(cx) {
+        if self.session.protocol.replies.pending.is_empty() && !self.session.fresh(cx) {
             return;
         }
-        let Some(hidden) = self.gate.hidden_in_messages() else { return self.put(whole, cx) };
+        let Session { gate, enforcer, protocol, masking, .. } = self.session;
+        let Some(hidden) = gate.hidden_in_messages() else {
+            return put(&mut enforcer.usage, whole, cx);
+        };
         let mut rest = body;
         let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
         let channel = frame::take_cstr(&mut rest).unwrap_or_default();
         let payload = frame::take_cstr(&mut rest).unwrap_or_default();
-        let Some(seen) = self.cleared_bytes(payload, &hidden) else { return self.put(whole, cx) };
-        if !std::mem::replace(&mut self.screening.told, true) {
-            let start = cx.out.to_client.len();
-            masked_notice().put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
-            self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
-        }
-        self.put_parts(b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
-    }
-
-    /// Forwards a notice, redacted if necessary.
-    pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        // Debug messages report what VERBOSE would.
-        let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
-        if is_debug && may_quote_masked(self) {
-            return;
-        }
-        match self.cleared_fields(body) {
-            None => self.put(whole, cx),
-            Some(fields) => self.put_parts(b'N', &[&fields], cx),
-        }
-    }
-
-    /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
-    pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
-        let field = |name| frame::error_field(body, name).unwrap_or_default();
-        if may_quote_masked(self)
-            && !WITHOUT_VALUES.iter().any(|code| field(b'C').starts_with(code))
-        {
-            return Some(
-                [
-                    b"S",
-                    field(b'S'),
-                    b"\0V",
-                    field(b'V'),
-                    b"\0C",
-                    field(b'C'),
-                    b"\0M",
-                    DETAILS_HIDDEN,
-                    b"\0\0",
-                ]
-                .concat(),
-            );
-        }
-        let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
-        let of_code = is_of_code(body);
-        // PostgreSQL's own data errors can quote a value that screening would hide in a result.
-        if !(of_code || of_value && self.is_screened()) {
-            return None;
-        }
-        let hidden = self.gate.hidden_in_messages()?;
-        let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
-        while let Some([code]) = frame::take_array(&mut rest) {
-            let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
-            let seen = match code {
-                // PostgreSQL quotes the offending value, as in `invalid input syntax for type
-                // integer: "Ann"`.
-                b'M' if of_code && of_value => {
-                    self.rewritten_bytes(value, |text| without_quoted(text, '"'))
-                }
-                // Code can also put arbitrary text in the name fields.
-                b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
-                    self.cleared_bytes(value, &hidden)
-                }
-                // Dynamic SQL has the values in its literals.
-                b'W' | b'q' => self.rewritten_bytes(value, |text| without_quoted(text, '\'')),
-                _ => None,
-            };
-            changed |= seen.is_some();
-            out.push(code);
-            out.extend_from_slice(seen.as_deref().unwrap_or(value));
-            out.push(0);
-        }
-        out.push(0);
-        changed.then_some(out)
-    }
-
-    fn is_screened(&self) -> bool {
-        let front = self.replies.pending.front().and_then(PendingReply::run);
-        front.is_some_and(|run| run.decision.screen.is_some())
-    }
-
-    /// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
-    /// value that the client sets itself is not redacted.
-    pub(crate) fn cleared_setting(&self, name: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let own = |settings: &std::collections::BTreeSet<String>| {
-            settings.iter().any(|setting| setting.as_bytes() == name)
+        let Some(seen) = cleared_bytes(gate, payload, &hidden, protocol) else {
+            return put(&mut enforcer.usage, whole, cx);
         };
-        let front = self.replies.pending.front().and_then(PendingReply::run);
-        if !FREE_SETTINGS.contains(&name)
-            || front.is_none_or(|run| own(&run.decision.facts.settings))
-        {
-            return None;
+        if !std::mem::replace(&mut masking.screening.told, true) {
+            let start = cx.out.to_client.len();
+            masked_notice().put_in(protocol.charset, b'N', &mut cx.out.to_client);
+            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
-        self.cleared_bytes(value, &*self.gate.hidden_in_messages()?)
+        put_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
     }
+}
 
-    /// Sends the client a message whose body is the concatenation of `parts`.
-    pub(crate) fn put_parts(&mut self, tag: u8, parts: &[&[u8]], cx: &mut StepContext<'_>) {
-        let start = cx.out.to_client.len();
-        let all = |out: &mut BytesMut| parts.iter().for_each(|part| out.extend_from_slice(part));
-        write::framed(tag, &mut cx.out.to_client, all);
-        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+/// Forwards a notice, redacted if necessary.
+pub(crate) fn notice(
+    gate: &impl Gate,
+    whole: &[u8],
+    body: &[u8],
+    protocol: &ProtocolState,
+    ddl_race: &DdlRaceDetector,
+    usage: &mut PostgresUsage,
+    cx: &mut StepContext<'_>,
+) {
+    // Debug messages report what VERBOSE would.
+    let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
+    if is_debug && may_quote_masked(gate, &protocol.replies, ddl_race) {
+        return;
     }
-
-    fn cleared_bytes(&self, text: &[u8], hidden: &RedactionRules) -> Option<Vec<u8>> {
-        let detect = self.gate.detect().unwrap_or(&NoopDetector);
-        self.rewritten_bytes(text, |text| cleared(text, hidden, detect))
+    match cleared_fields(gate, body, protocol, ddl_race) {
+        None => put(usage, whole, cx),
+        Some(fields) => put_parts(usage, b'N', &[&fields], cx),
     }
+}
 
-    /// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
-    /// entirely.
-    fn rewritten_bytes(
-        &self,
-        text: &[u8],
-        rewrite: impl FnOnce(&str) -> Option<String>,
-    ) -> Option<Vec<u8>> {
-        let read = self.freshness.charset.read(text);
-        match read.as_deref().map(std::str::from_utf8) {
-            Ok(Ok(text)) => rewrite(text).map(|text| self.freshness.charset.write(&text)),
-            _ => Some(MARKER.as_bytes().to_vec()),
-        }
+/// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
+pub(crate) fn cleared_fields(
+    gate: &impl Gate,
+    body: &[u8],
+    protocol: &ProtocolState,
+    ddl_race: &DdlRaceDetector,
+) -> Option<Vec<u8>> {
+    let field = |name| frame::error_field(body, name).unwrap_or_default();
+    if may_quote_masked(gate, &protocol.replies, ddl_race)
+        && !WITHOUT_VALUES.iter().any(|code| field(b'C').starts_with(code))
+    {
+        return Some(
+            [
+                b"S",
+                field(b'S'),
+                b"\0V",
+                field(b'V'),
+                b"\0C",
+                field(b'C'),
+                b"\0M",
+                DETAILS_HIDDEN,
+                b"\0\0",
+            ]
+            .concat(),
+        );
+    }
+    let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
+    let of_code = is_of_code(body);
+    // PostgreSQL's own data errors can quote a value that screening would hide in a result.
+    if !(of_code || of_value && is_screened(&protocol.replies)) {
+        return None;
+    }
+    let hidden = gate.hidden_in_messages()?;
+    let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
+    while let Some([code]) = frame::take_array(&mut rest) {
+        let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
+        let seen = match code {
+            // PostgreSQL quotes the offending value, as in `invalid input syntax for type
+            // integer: "Ann"`.
+            b'M' if of_code && of_value => {
+                rewritten_bytes(protocol, value, |text| without_quoted(text, '"'))
+            }
+            // Code can also put arbitrary text in the name fields.
+            b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
+                cleared_bytes(gate, value, &hidden, protocol)
+            }
+            // Dynamic SQL has the values in its literals.
+            b'W' | b'q' => rewritten_bytes(protocol, value, |text| without_quoted(text, '\'')),
+            _ => None,
+        };
+        changed |= seen.is_some();
+        out.push(code);
+        out.extend_from_slice(seen.as_deref().unwrap_or(value));
+        out.push(0);
+    }
+    out.push(0);
+    changed.then_some(out)
+}
+
+fn is_screened(replies: &ReplyTracker) -> bool {
+    let front = replies.pending.front().and_then(PendingReply::run);
+    front.is_some_and(|run| run.decision.screen.is_some())
+}
+
+/// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
+/// value that the client sets itself is not redacted.
+pub(crate) fn cleared_setting(
+    gate: &impl Gate,
+    name: &[u8],
+    value: &[u8],
+    protocol: &ProtocolState,
+) -> Option<Vec<u8>> {
+    let own = |settings: &std::collections::BTreeSet<String>| {
+        settings.iter().any(|setting| setting.as_bytes() == name)
+    };
+    let front = protocol.replies.pending.front().and_then(PendingReply::run);
+    if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.decision.facts.settings)) {
+        return None;
+    }
+    cleared_bytes(gate, value, &*gate.hidden_in_messages()?, protocol)
+}
+
+/// Sends the client a message whose body is the concatenation of `parts`.
+pub(crate) fn put_parts(
+    usage: &mut PostgresUsage,
+    tag: u8,
+    parts: &[&[u8]],
+    cx: &mut StepContext<'_>,
+) {
+    let start = cx.out.to_client.len();
+    let all = |out: &mut BytesMut| parts.iter().for_each(|part| out.extend_from_slice(part));
+    write::framed(tag, &mut cx.out.to_client, all);
+    usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+}
+
+fn cleared_bytes(
+    gate: &impl Gate,
+    text: &[u8],
+    hidden: &RedactionRules,
+    protocol: &ProtocolState,
+) -> Option<Vec<u8>> {
+    let detect = gate.detect().unwrap_or(&NoopDetector);
+    rewritten_bytes(protocol, text, |text| cleared(text, hidden, detect))
+}
+
+/// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
+/// entirely.
+fn rewritten_bytes(
+    protocol: &ProtocolState,
+    text: &[u8],
+    rewrite: impl FnOnce(&str) -> Option<String>,
+) -> Option<Vec<u8>> {
+    let read = protocol.charset.read(text);
+    match read.as_deref().map(std::str::from_utf8) {
+        Ok(Ok(text)) => rewrite(text).map(|text| protocol.charset.write(&text)),
+        _ => Some(MARKER.as_bytes().to_vec()),
     }
 }
 

@@ -13,7 +13,10 @@ use writ_model::sqlstate::SqlState;
 use super::lease::ConnectionLease;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::{Session, StepContext};
+use crate::session::limits::metering::PostgresUsage;
+use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::running::finish;
+use crate::session::{PostgresEnforcer, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
 
@@ -35,13 +38,11 @@ impl ConnectionLease {
             Self::Own | Self::Shared { .. } | Self::Changing => false,
         }
     }
-}
 
-impl<G: Gate> Session<G> {
     /// Cancels the message that is waiting for a connection. Returns true if there was one.
-    pub(crate) fn cancel_waiting(&mut self) -> bool {
-        let held = self.enforcer.admission.held().is_some();
-        match &mut self.lease {
+    pub(crate) fn cancel_waiting(&mut self, enforcer: &PostgresEnforcer) -> bool {
+        let held = enforcer.admission.held().is_some();
+        match self {
             ConnectionLease::None { asked, instead } if *asked || held => {
                 *instead = Some(CANCELLED);
                 true
@@ -52,65 +53,14 @@ impl<G: Gate> Session<G> {
 
     /// Clears the request for a connection if the session ends during an admission, which records
     /// the waiting statement itself.
-    pub(crate) fn end_waiting_with_admission(&mut self) {
-        if self.enforcer.admission.is_pending() {
-            let _ = self.lease.stop_asking();
+    pub(crate) fn end_waiting_with_admission(&mut self, enforcer: &PostgresEnforcer) {
+        if enforcer.admission.is_pending() {
+            let _ = self.stop_asking();
         }
     }
+}
 
-    /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
-    /// the message is not read. Returns true if the message was consumed.
-    pub(crate) fn answered_alone(
-        &mut self,
-        tag: u8,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        if self.replies.skipping {
-            // The messages skipped before this Sync never reached a server.
-            self.replies.skipping = false;
-            self.say_ready(cx);
-            return true;
-        }
-        let ConnectionLease::None { instead, .. } = &mut self.lease else { return false };
-        let Some(code) = instead.take() else { return false };
-        if self.lease.stop_asking() {
-            cx.out.effects.push(Effect::StopAcquiring);
-        }
-        let held = self.abandon_admission("cancelled by the client", cx);
-        let told = held.or_else(|| self.record_unrun(tag, whole, code, cx));
-        if let Some(message) = told {
-            let before = cx.out.to_client.len();
-            message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
-            self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
-            self.replies.skipping = !matches!(tag, b'Q' | b'F');
-        }
-        match tag {
-            b'Q' => self.note_unnamed_dropped(),
-            b'P' => self.forget_unnamed(whole),
-            _ => {}
-        }
-        if matches!(tag, b'Q' | b'F' | b'S') {
-            self.say_ready(cx);
-        }
-        self.freshness.end_message();
-        self.enforcer.throttle.end_request();
-        true
-    }
-
-    /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
-    fn forget_unnamed(&mut self, whole: &[u8]) {
-        if frame::parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
-            self.prepared.statements.remove(b"");
-        }
-    }
-
-    fn say_ready(&mut self, cx: &mut StepContext<'_>) {
-        let before = cx.out.to_client.len();
-        write::framed(b'Z', &mut cx.out.to_client, |out| out.put_u8(b'I'));
-        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
-    }
-
+impl<G: Gate> Session<G> {
     /// Records the statement that was waiting for a connection when the session ended. `input` is
     /// the client's unprocessed input.
     pub fn note_unrun(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
@@ -145,8 +95,9 @@ impl<G: Gate> Session<G> {
             }
             b'B' => {
                 let parts = frame::bind(body);
-                let bound =
-                    parts.as_ref().and_then(|parts| self.prepared.statements.get(parts.statement));
+                let bound = parts
+                    .as_ref()
+                    .and_then(|parts| self.protocol.prepared.statements.get(parts.statement));
                 let decision = bound.map(|prepared| Arc::clone(&prepared.decision));
                 types = bound.map(|prepared| Arc::clone(prepared.known_types()));
                 (decision, ProtocolKind::Execute, parts.map(|parts| parts.tail))
@@ -166,9 +117,76 @@ impl<G: Gate> Session<G> {
             &decision,
             message.clone(),
         );
-        self.finish(&run, true, cx);
+        finish(
+            &self.gate,
+            &run,
+            true,
+            &mut self.protocol.prepared,
+            &mut self.login,
+            &mut self.enforcer,
+            cx,
+        );
         Some(message)
     }
+}
+
+impl<G: Gate> RequestHandler<'_, G> {
+    /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
+    /// the message is not read. Returns true if the message was consumed.
+    pub(crate) fn answered_alone(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let Session { enforcer, protocol, lease, .. } = self.session;
+        if protocol.replies.skipping {
+            // The messages skipped before this Sync never reached a server.
+            protocol.replies.skipping = false;
+            say_ready(&mut enforcer.usage, cx);
+            return true;
+        }
+        let ConnectionLease::None { instead, .. } = lease else { return false };
+        let Some(code) = instead.take() else { return false };
+        if lease.stop_asking() {
+            cx.out.effects.push(Effect::StopAcquiring);
+        }
+        let held = self.session.abandon_admission("cancelled by the client", cx);
+        let told = held.or_else(|| self.session.record_unrun(tag, whole, code, cx));
+        let Session { enforcer, protocol, freshness, lease, .. } = self.session;
+        if let Some(message) = told {
+            let before = cx.out.to_client.len();
+            message.put_in(protocol.charset, b'E', &mut cx.out.to_client);
+            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+            protocol.replies.skipping = !matches!(tag, b'Q' | b'F');
+        }
+        match tag {
+            b'Q' => lease.note_unnamed_dropped(&mut protocol.prepared),
+            b'P' => protocol.prepared.forget_unnamed(whole),
+            _ => {}
+        }
+        if matches!(tag, b'Q' | b'F' | b'S') {
+            say_ready(&mut enforcer.usage, cx);
+        }
+        freshness.end_message();
+        enforcer.throttle.end_request();
+        true
+    }
+}
+
+impl PreparedNames {
+    /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
+    fn forget_unnamed(&mut self, whole: &[u8]) {
+        if frame::parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
+            self.statements.remove(b"");
+        }
+    }
+}
+
+fn say_ready(usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
+    let before = cx.out.to_client.len();
+    write::framed(b'Z', &mut cx.out.to_client, |out| out.put_u8(b'I'));
+    usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
 }
 
 fn not_run(code: SqlState) -> DiagnosticMessage {

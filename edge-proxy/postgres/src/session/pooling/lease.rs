@@ -18,11 +18,13 @@ use writ_model::{StatementFacts, StatementKind};
 use super::pinning::pin_of;
 use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::outbox::Effect;
+use crate::session::login_change::LoginState;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::prepared_names::{PreparedNames, PreparedStatement};
-use crate::session::protocol::replies::{CopyInState, TransactionStatus};
+use crate::session::protocol::replies::{CopyInState, ReplyTracker, TransactionStatus};
 use crate::session::running::RunningStatement;
-use crate::session::{Session, StepContext};
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::write;
 
 /// The maximum number of prepared statement names per connection. A connection with more is not
@@ -143,6 +145,252 @@ impl ConnectionLease {
             Self::Own | Self::None { .. } | Self::Changing => None,
         }
     }
+
+    /// Returns true if the client's next message has no connection to use, and requests one if
+    /// necessary.
+    pub(crate) fn lacks_connection(
+        &mut self,
+        replies: &ReplyTracker,
+        enforcer: &PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        // A statement waiting for votes needs no connection. Otherwise held statements could
+        // exhaust the pool.
+        let votes = enforcer.admission.waits_for_votes();
+        let ConnectionLease::None { asked, instead } = self else {
+            return matches!(*self, ConnectionLease::Changing);
+        };
+        if replies.skipping || instead.is_some() {
+            // The message is answered without a connection.
+            return true;
+        }
+        if votes {
+            return false;
+        }
+        if !std::mem::replace(asked, true) {
+            cx.out.effects.push(Effect::Acquire);
+        }
+        true
+    }
+
+    /// Pins the connection if a forwarded statement leaves session state in it.
+    pub(crate) fn note_pin(&mut self, facts: &StatementFacts) {
+        let ConnectionLease::Shared { backend, pin } = self else { return };
+        backend.dropped(&facts.deallocates);
+        let Some(why) = pin_of(facts) else { return };
+        *pin = Some(why);
+        let unnames = !facts.opaque.is_empty() || facts.kinds.contains(&StatementKind::Discard);
+        if unnames || !facts.prepares.is_empty() {
+            backend.doubt();
+        }
+    }
+
+    /// Pins the connection because the server reported a changed setting, which other sessions
+    /// would not know about.
+    pub(crate) fn note_told(&mut self) {
+        if let ConnectionLease::Shared { pin, .. } = self {
+            *pin = Some("a setting that changed");
+        }
+    }
+
+    /// Returns true if a statement could read another session's state. `currval` and `lastval` are
+    /// per connection.
+    pub(crate) fn asks_of_another(&self, facts: &StatementFacts, replies: &ReplyTracker) -> bool {
+        let remembers =
+            |name: &String| matches!(name.as_str(), "pg_catalog.currval" | "pg_catalog.lastval");
+        !matches!(*self, ConnectionLease::Own | ConnectionLease::Shared { pin: Some(_), .. })
+            && replies.transaction == TransactionStatus::Idle
+            && facts.functions.iter().any(remembers)
+    }
+
+    /// Marks a statement name as unknown, because the server skipped a message about it after an
+    /// error.
+    pub(crate) fn doubt_statement(&mut self, name: &[u8]) {
+        let known = self.backend().and_then(|backend| backend.statements.get_mut(name));
+        known.into_iter().for_each(|known| *known = None);
+    }
+
+    /// Returns true if the connection's statement under `name` is the one that this session
+    /// prepared (E1).
+    pub(crate) fn backend_has(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        match self {
+            ConnectionLease::Own => true,
+            ConnectionLease::None { .. } | ConnectionLease::Changing => false,
+            ConnectionLease::Shared { backend, .. } => {
+                backend.has(name, &prepared.decision, &prepared.types)
+            }
+        }
+    }
+
+    fn backend_has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        matches!(self, ConnectionLease::Shared { backend, .. } if backend.has_just(name, prepared))
+    }
+
+    /// Returns true if the session has a dedicated connection.
+    pub(crate) fn backend_is_own(&self) -> bool {
+        matches!(*self, ConnectionLease::Own)
+    }
+
+    /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
+    /// connection (E1).
+    pub(crate) fn backend_has_other(&self, name: &[u8], prepared: &PreparedNames) -> bool {
+        match self {
+            ConnectionLease::Own => false,
+            ConnectionLease::None { .. } | ConnectionLease::Changing => true,
+            ConnectionLease::Shared { backend, .. } => {
+                backend.has_other(name, prepared.statements.get(name))
+            }
+        }
+    }
+
+    /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
+    pub(crate) fn note_unnamed_dropped(&mut self, prepared: &mut PreparedNames) {
+        prepared.portals.remove(b"");
+        if !self.backend_is_own() {
+            self.note_prepared(b"", None);
+            // It must not be prepared again on any later connection.
+            prepared.statements.remove(b"");
+        }
+    }
+
+    /// Records that the connection's statement under `name` was replaced or closed.
+    pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&PreparedStatement>) {
+        let Some(backend) = self.backend() else { return };
+        match prepared {
+            // The name stays unknown, because the Close has not been answered yet.
+            None => backend.statements.insert(name.into(), None),
+            Some(PreparedStatement { decision, types, .. }) => {
+                let known =
+                    BackendStatement { decision: Arc::clone(decision), types: Arc::clone(types) };
+                backend.statements.insert(name.into(), Some(known))
+            }
+        };
+    }
+
+    /// Prepares the session's statement `name` on a connection that lacks it.
+    pub(crate) fn prepare_again(
+        &mut self,
+        name: &[u8],
+        prepared: &PreparedStatement,
+        undo: UndoRecord,
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) {
+        let (text, out) = match PreparePermit::new(&prepared.decision) {
+            Some(permit) => (protocol.bytes_of(&prepared.decision), cx.out.prepare(permit)),
+            None => (write::REFUSED_TEXT, cx.out.control()),
+        };
+        write::close(b'S', name, out);
+        write::parse(name, text, &prepared.types, out);
+        let before = protocol.prepared.statements.get(name).cloned().map(Box::new);
+        let undo = match undo {
+            UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
+            undo => undo,
+        };
+        protocol.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        protocol.replies.pending.push_back(PendingReply::Renewal(undo));
+        protocol.replies.in_series();
+        self.note_prepared(name, Some(prepared));
+    }
+
+    /// Closes another session's statement under `name`, so that this session can use the name.
+    fn vacate(&mut self, name: &[u8], replies: &mut ReplyTracker, cx: &mut StepContext<'_>) {
+        let Some(backend) = self.backend() else { return };
+        let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
+        if taken && !name.is_empty() {
+            write::close(b'S', name, cx.out.control());
+            replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+            replies.flushed = false;
+        }
+    }
+
+    /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
+    /// exactly as on a dedicated connection.
+    pub(crate) fn vacate_for(
+        &mut self,
+        facts: &StatementFacts,
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) {
+        for name in names_of(facts) {
+            let name = name.as_bytes();
+            match protocol.prepared.statements.get(name).cloned() {
+                None => self.vacate(name, &mut protocol.replies, cx),
+                Some(own) if !self.backend_has(name, &own) => {
+                    self.occupy(name, &mut protocol.replies, cx)
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
+    pub(crate) fn names_unsettled(
+        &self,
+        facts: &StatementFacts,
+        replies: &mut ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        !self.backend_is_own()
+            && names_of(facts).any(|name| {
+                let name = name.as_bytes();
+                replies.statement_unsettled(name) || replies.awaits_deallocate(name, cx)
+            })
+    }
+
+    /// Prepares an empty statement under a name that the session prepared on another connection, so
+    /// that the server finds the name taken. Unlike the real statement, an empty one cannot fail to
+    /// parse.
+    fn occupy(&mut self, name: &[u8], replies: &mut ReplyTracker, cx: &mut StepContext<'_>) {
+        let out = cx.out.control();
+        write::close(b'S', name, out);
+        write::parse(name, b"", &[], out);
+        replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        self.note_prepared(name, None);
+        replies.in_series();
+    }
+
+    /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
+    pub(crate) fn parse_shared(
+        &mut self,
+        name: &[u8],
+        prepared: &PreparedStatement,
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        if self.backend_is_own() {
+            return false;
+        }
+        if !name.is_empty()
+            && let ConnectionLease::Shared {
+                backend: BackendStatements { changed_by_sql: false, .. },
+                ..
+            } = *self
+            && let Some(own) = protocol.prepared.statements.get(name).cloned()
+        {
+            // The name must be taken, so that the server raises its own duplicate statement error.
+            if !self.backend_has(name, &own) {
+                self.occupy(name, &mut protocol.replies, cx);
+            }
+            return false;
+        }
+        if !name.is_empty()
+            && self.backend_has_just(name, prepared)
+            && !protocol.replies.may_have_failed()
+        {
+            // The server already has the statement. Send a no-op, so that the reply arrives in
+            // order.
+            write::close(b'S', NOTHING_NAME, cx.out.control());
+            protocol.replies.in_series();
+            let undo = protocol.prepared.set_statement(name, Some(prepared.clone()));
+            protocol.replies.pending.push_back(PendingReply::Known(undo));
+            return true;
+        }
+        self.vacate(name, &mut protocol.replies, cx);
+        self.note_prepared(name, Some(prepared));
+        false
+    }
 }
 
 /// Returns the names of the prepared statements that the SQL creates or deallocates.
@@ -166,7 +414,7 @@ impl<G: Gate> Session<G> {
         names: &SessionNames,
         client_encoding: &str,
     ) {
-        self.note_charset(client_encoding);
+        self.protocol.note_charset(client_encoding);
         if **self.gate.names() != *names {
             self.gate.set_names(names.clone());
         }
@@ -202,209 +450,39 @@ impl<G: Gate> Session<G> {
         // After an abrupt end, the next session would receive the replies still in flight.
         matches!(self.ended, None | Some(EndReason::Terminated))
             && matches!(self.lease, ConnectionLease::Shared { pin: None, .. })
-            && self.replies.is_quiet()
-            && !self.replies.skipping
-            && self.replies.copy_in == CopyInState::No
+            && self.protocol.replies.is_quiet()
+            && !self.protocol.replies.skipping
+            && self.protocol.replies.copy_in == CopyInState::No
             && !self.enforcer.usage.runs_alone()
             && self.freshness.probe.is_none()
             && !self.freshness.stale.names
-            && self.frames.are_whole()
+            && self.protocol.frames.are_whole()
             && !waits_on_it
     }
+}
 
-    /// Returns true if the client's next message has no connection to use, and requests one if
-    /// necessary.
-    pub(crate) fn lacks_connection(&mut self, cx: &mut StepContext<'_>) -> bool {
-        // A statement waiting for votes needs no connection. Otherwise held statements could
-        // exhaust the pool.
-        let votes = self.enforcer.admission.waits_for_votes();
-        let ConnectionLease::None { asked, instead } = &mut self.lease else {
-            return matches!(self.lease, ConnectionLease::Changing);
-        };
-        if self.replies.skipping || instead.is_some() {
-            // The message is answered without a connection.
-            return true;
-        }
-        if votes {
-            return false;
-        }
-        if !std::mem::replace(asked, true) {
-            cx.out.effects.push(Effect::Acquire);
-        }
-        true
-    }
-
-    /// Pins the connection if a forwarded statement leaves session state in it.
-    pub(crate) fn note_pin(&mut self, facts: &StatementFacts) {
-        let ConnectionLease::Shared { backend, pin } = &mut self.lease else { return };
-        backend.dropped(&facts.deallocates);
-        let Some(why) = pin_of(facts) else { return };
-        *pin = Some(why);
-        let unnames = !facts.opaque.is_empty() || facts.kinds.contains(&StatementKind::Discard);
-        if unnames || !facts.prepares.is_empty() {
-            backend.doubt();
-        }
-    }
-
-    /// Pins the connection because the server reported a changed setting, which other sessions
-    /// would not know about.
-    pub(crate) fn note_told(&mut self) {
-        if let ConnectionLease::Shared { pin, .. } = &mut self.lease {
-            *pin = Some("a setting that changed");
-        }
-    }
-
-    /// Returns true if a statement could read another session's state. `currval` and `lastval` are
-    /// per connection.
-    pub(crate) fn asks_of_another(&self, facts: &StatementFacts) -> bool {
-        let remembers =
-            |name: &String| matches!(name.as_str(), "pg_catalog.currval" | "pg_catalog.lastval");
-        !matches!(self.lease, ConnectionLease::Own | ConnectionLease::Shared { pin: Some(_), .. })
-            && self.replies.transaction == TransactionStatus::Idle
-            && facts.functions.iter().any(remembers)
-    }
-
-    /// Marks a statement name as unknown, because the server skipped a message about it after an
-    /// error.
-    pub(crate) fn doubt_statement(&mut self, name: &[u8]) {
-        let known = self.lease.backend().and_then(|backend| backend.statements.get_mut(name));
-        known.into_iter().for_each(|known| *known = None);
-    }
-
-    /// Returns true if the connection's statement under `name` is the one that this session
-    /// prepared (E1).
-    pub(crate) fn backend_has(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
-        match &self.lease {
-            ConnectionLease::Own => true,
-            ConnectionLease::None { .. } | ConnectionLease::Changing => false,
-            ConnectionLease::Shared { backend, .. } => {
-                backend.has(name, &prepared.decision, &prepared.types)
-            }
-        }
-    }
-
-    fn backend_has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
-        matches!(&self.lease, ConnectionLease::Shared { backend, .. } if backend.has_just(name, prepared))
-    }
-
-    /// Returns true if the session has a dedicated connection.
-    pub(crate) fn backend_is_own(&self) -> bool {
-        matches!(self.lease, ConnectionLease::Own)
-    }
-
-    /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
-    /// connection (E1).
-    pub(crate) fn backend_has_other(&self, name: &[u8]) -> bool {
-        match &self.lease {
-            ConnectionLease::Own => false,
-            ConnectionLease::None { .. } | ConnectionLease::Changing => true,
-            ConnectionLease::Shared { backend, .. } => {
-                backend.has_other(name, self.prepared.statements.get(name))
-            }
-        }
-    }
-
-    /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
-    pub(crate) fn note_unnamed_dropped(&mut self) {
-        self.prepared.portals.remove(b"");
-        if !self.backend_is_own() {
-            self.note_prepared(b"", None);
-            // It must not be prepared again on any later connection.
-            self.prepared.statements.remove(b"");
-        }
-    }
-
-    /// Records that the connection's statement under `name` was replaced or closed.
-    pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&PreparedStatement>) {
-        let Some(backend) = self.lease.backend() else { return };
-        match prepared {
-            // The name stays unknown, because the Close has not been answered yet.
-            None => backend.statements.insert(name.into(), None),
-            Some(PreparedStatement { decision, types, .. }) => {
-                let known =
-                    BackendStatement { decision: Arc::clone(decision), types: Arc::clone(types) };
-                backend.statements.insert(name.into(), Some(known))
-            }
-        };
-    }
-
-    /// Prepares the session's statement `name` on a connection that lacks it.
-    pub(crate) fn prepare_again(
-        &mut self,
-        name: &[u8],
-        prepared: &PreparedStatement,
-        undo: UndoRecord,
-        cx: &mut StepContext<'_>,
-    ) {
-        let (text, out) = match PreparePermit::new(&prepared.decision) {
-            Some(permit) => (self.bytes_of(&prepared.decision), cx.out.prepare(permit)),
-            None => (write::REFUSED_TEXT, cx.out.control()),
-        };
-        write::close(b'S', name, out);
-        write::parse(name, text, &prepared.types, out);
-        let before = self.prepared.statements.get(name).cloned().map(Box::new);
-        let undo = match undo {
-            UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
-            undo => undo,
-        };
-        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
-        self.replies.pending.push_back(PendingReply::Renewal(undo));
-        self.replies.in_series();
-        self.note_prepared(name, Some(prepared));
-    }
-
-    /// Closes another session's statement under `name`, so that this session can use the name.
-    fn vacate(&mut self, name: &[u8], cx: &mut StepContext<'_>) {
-        let Some(backend) = self.lease.backend() else { return };
-        let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
-        if taken && !name.is_empty() {
-            write::close(b'S', name, cx.out.control());
-            self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
-            self.replies.flushed = false;
-        }
-    }
-
-    /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
-    /// exactly as on a dedicated connection.
-    pub(crate) fn vacate_for(&mut self, facts: &StatementFacts, cx: &mut StepContext<'_>) {
-        for name in names_of(facts) {
-            let name = name.as_bytes();
-            match self.prepared.statements.get(name).cloned() {
-                None => self.vacate(name, cx),
-                Some(own) if !self.backend_has(name, &own) => self.occupy(name, cx),
-                Some(_) => {}
-            }
-        }
-    }
-
-    /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
-    pub(crate) fn names_unsettled(
-        &mut self,
-        facts: &StatementFacts,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        !self.backend_is_own()
-            && names_of(facts).any(|name| {
-                let name = name.as_bytes();
-                self.replies.statement_unsettled(name) || self.awaits_deallocate(name, cx)
-            })
-    }
-
+impl PreparedNames {
     /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
     /// were prepared.
-    pub(crate) fn note_deallocated(&mut self, facts: &StatementFacts) {
+    pub(crate) fn note_deallocated(
+        &mut self,
+        facts: &StatementFacts,
+        login_state: &mut LoginState,
+    ) {
         for name in &facts.deallocates {
             match name {
-                Some(name) => drop(self.prepared.statements.remove(name.as_bytes())),
+                Some(name) => drop(self.statements.remove(name.as_bytes())),
                 // DEALLOCATE ALL does not affect the unnamed statement.
                 None => {
-                    self.prepared.statements.retain(<[u8]>::is_empty);
-                    self.apart.login.iter_mut().for_each(|login| login.note_deallocated());
+                    self.statements.retain(<[u8]>::is_empty);
+                    login_state.limited.iter_mut().for_each(|login| login.note_deallocated());
                 }
             }
         }
     }
+}
 
+impl ReplyTracker {
     /// Returns true if a DEALLOCATE in flight may drop the statement `name`, so that the caller
     /// must wait for its reply.
     pub(crate) fn awaits_deallocate(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
@@ -412,64 +490,10 @@ impl<G: Gate> Session<G> {
             let names = &run.decision.facts.deallocates;
             names.iter().any(|dropped| dropped.as_ref().is_none_or(|n| n.as_bytes() == name))
         };
-        let awaits =
-            !name.is_empty() && self.replies.pending.iter().any(|p| p.run().is_some_and(drops));
+        let awaits = !name.is_empty() && self.pending.iter().any(|p| p.run().is_some_and(drops));
         if awaits {
-            self.replies.flush(cx);
+            self.flush(cx);
         }
         awaits
-    }
-
-    /// Prepares an empty statement under a name that the session prepared on another connection, so
-    /// that the server finds the name taken. Unlike the real statement, an empty one cannot fail to
-    /// parse.
-    fn occupy(&mut self, name: &[u8], cx: &mut StepContext<'_>) {
-        let out = cx.out.control();
-        write::close(b'S', name, out);
-        write::parse(name, b"", &[], out);
-        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
-        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
-        self.note_prepared(name, None);
-        self.replies.in_series();
-    }
-
-    /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
-    pub(crate) fn parse_shared(
-        &mut self,
-        name: &[u8],
-        prepared: &PreparedStatement,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        if self.backend_is_own() {
-            return false;
-        }
-        if !name.is_empty()
-            && let ConnectionLease::Shared {
-                backend: BackendStatements { changed_by_sql: false, .. },
-                ..
-            } = self.lease
-            && let Some(own) = self.prepared.statements.get(name).cloned()
-        {
-            // The name must be taken, so that the server raises its own duplicate statement error.
-            if !self.backend_has(name, &own) {
-                self.occupy(name, cx);
-            }
-            return false;
-        }
-        if !name.is_empty()
-            && self.backend_has_just(name, prepared)
-            && !self.replies.may_have_failed()
-        {
-            // The server already has the statement. Send a no-op, so that the reply arrives in
-            // order.
-            write::close(b'S', NOTHING_NAME, cx.out.control());
-            self.replies.in_series();
-            let undo = self.prepared.set_statement(name, Some(prepared.clone()));
-            self.replies.pending.push_back(PendingReply::Known(undo));
-            return true;
-        }
-        self.vacate(name, cx);
-        self.note_prepared(name, Some(prepared));
-        false
     }
 }

@@ -10,7 +10,8 @@ use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
 
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::Session;
+use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::protocol::prepared_names::PreparedNames;
 use crate::wire::frame::{self, BindParameters};
 
 /// Returns true for a query that calls `set_config` and uses no relation. One that does might need a row estimate.
@@ -79,14 +80,15 @@ pub(crate) fn bound(
 /// Keeps the bind values of a statement that changed a setting. Without them, an approver would see
 /// neither the setting's name nor its value (C4).
 #[cold]
-pub(crate) fn note_values<G: Gate>(
-    session: &mut Session<G>,
+pub(crate) fn note_values(
+    prepared: &PreparedNames,
     portal: &[u8],
     decision: &PostgresDecision,
+    changes: &mut ChangeTracker,
 ) {
-    let Some(portal) = session.prepared.portals.get(portal) else { return };
+    let Some(portal) = prepared.portals.get(portal) else { return };
     let bind =
         BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
     let values = approver_view(b"", &[], bind, decision.redact_binds).values;
-    session.apart.changes.otherwise.note_values(&decision.text, &values);
+    changes.otherwise.note_values(&decision.text, &values);
 }

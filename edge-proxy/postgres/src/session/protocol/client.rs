@@ -12,10 +12,17 @@ use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::deferred_execution::runs_past_changes;
+use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::limits::indirect_data::end_copy_in;
+use crate::session::login_change::{self, LoginState};
+use crate::session::pipeline::send_refused;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{
-    BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session,
-    StepContext, login_change,
+    BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, PostgresEnforcer, RequestHandler,
+    SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session, StatementDecider, StepContext,
 };
 use crate::wire::frame::{self, FrameHeader, FrameScan};
 use crate::wire::write;
@@ -51,11 +58,11 @@ impl<G: Gate> Session<G> {
         let mut used = 0;
         while self.ended.is_none() {
             let rest = input.get(used..).unwrap_or_default();
-            if self.frames.client_pass > 0 || self.frames.client_drop > 0 {
+            if self.protocol.frames.client_pass > 0 || self.protocol.frames.client_drop > 0 {
                 if rest.is_empty() {
                     break;
                 }
-                used += self.frames.continue_client(rest, cx);
+                used += self.protocol.frames.continue_client(rest, cx);
                 continue;
             }
             match frame::scan(rest) {
@@ -63,15 +70,94 @@ impl<G: Gate> Session<G> {
                 FrameScan::Malformed(length) => {
                     self.protocol_violation(&format!("a message of {length} bytes"), cx);
                 }
-                FrameScan::Frame(header) => match self.client_frame(header, rest, cx) {
-                    Some(taken) => used += taken,
-                    None => break,
-                },
+                FrameScan::Frame(header) => {
+                    match self.request_handler().client_frame(header, rest, cx) {
+                        Some(taken) => used += taken,
+                        None => break,
+                    }
+                }
             }
         }
         used
     }
 
+    /// Loads the latest configuration. Ends the session and returns false if the principal has lost
+    /// access.
+    pub(crate) fn fresh(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let stamp = self.gate.stamp();
+        match self.gate.refresh(cx.now) {
+            Ok(()) => {
+                if self.gate.stamp() != stamp {
+                    self.freshness.ddl_race.note_refreshed(&self.protocol.replies);
+                }
+                self.enforcer.usage.set_counting(self.gate.counts_usage());
+                true
+            }
+            Err(reason) => {
+                self.end_with(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
+                false
+            }
+        }
+    }
+
+    /// Tracks the session state that a forwarded statement may change.
+    pub(crate) fn note_effects(
+        &mut self,
+        decision: &Arc<PostgresDecision>,
+        cx: &mut StepContext<'_>,
+    ) {
+        let facts = &decision.facts;
+        if self.login.limited.is_some() {
+            login_change::note_forwarded(&mut self.login, decision, &self.protocol, cx);
+        }
+        if facts.leaves_nothing() {
+            return;
+        }
+        self.freshness.ddl_race.note_late(facts);
+        self.lease.note_pin(facts);
+        self.changes.note_change(decision, cx.now, &self.gate);
+        // An opaque statement may change anything (E2).
+        let unknown = !facts.opaque.is_empty();
+        if unknown || facts.session.contains(&SessionEffect::Names) {
+            self.freshness.stale.names_changed();
+        }
+        if unknown || facts.session.contains(&SessionEffect::Definitions) {
+            self.freshness.stale.definitions_changed();
+            let ends = unknown || self.protocol.replies.transaction != TransactionStatus::Open;
+            self.freshness.ddl_race.note_redefinition(decision, ends, cx);
+            if has_temporary_relations(&self.gate) {
+                // The name resolution query also reports the code behind temporary relations.
+                self.freshness.stale.names_changed();
+            }
+        }
+        if facts.session.contains(&SessionEffect::TransactionEnd) {
+            self.freshness.ddl_race.may_redefine(cx);
+            self.freshness.stale.transaction_may_end();
+        }
+        self.masking.screening.note_screened(decision);
+        self.masking.screening.note_taken(decision, &self.gate, &self.freshness);
+        for cursor in &facts.cursors {
+            if let CursorUse::Declare { name, hold } = cursor {
+                self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
+            }
+        }
+        for name in &facts.prepares {
+            let known = self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
+            if known.len() <= SQL_PREPARED_MAX {
+                known.push(Arc::clone(decision));
+            }
+        }
+        if facts.kinds.contains(&StatementKind::Cursor)
+            || facts.kinds.contains(&StatementKind::Discard)
+        {
+            // A cursor can take over a portal's name, so what Execute would run is no longer known
+            // (E2).
+            self.protocol.prepared.portals.retain(<[u8]>::is_empty);
+        }
+    }
+}
+
+impl<G: Gate> RequestHandler<'_, G> {
     /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
     fn client_frame(
         &mut self,
@@ -79,57 +165,63 @@ impl<G: Gate> Session<G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
+        let Session { enforcer, protocol, .. } = self.session;
         let FrameHeader { tag, total } = header;
-        if self.replies.would_be_ignored(tag) {
+        if protocol.replies.would_be_ignored(tag) {
             // The server would ignore everything until Sync, so do not forward it.
-            self.frames.client_drop = total;
-            self.enforcer.throttle.end_request();
+            protocol.frames.client_drop = total;
+            enforcer.throttle.end_request();
             return Some(0);
         }
         // A message that is already buffered needs no more memory.
         let fits = total <= client_message_bytes_max(tag)
-            && (total <= self.frames.message_room || rest.len() >= total);
+            && (total <= protocol.frames.message_room || rest.len() >= total);
         match tag {
-            b'd' => return self.copy_data(total, cx),
+            b'd' => return self.session.protocol.copy_data(total, cx),
             b'Q' | b'P' | b'B' | b'F' if !fits => return self.oversize(header, cx),
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
-                self.protocol_violation("an oversized control message", cx);
+                self.session.protocol_violation("an oversized control message", cx);
                 return None;
             }
             // Reject an unknown type at its header, without waiting for its body.
             other => {
-                self.protocol_violation(&format!("message type 0x{other:02x}"), cx);
+                self.session.protocol_violation(&format!("message type 0x{other:02x}"), cx);
                 return None;
             }
         }
-        if self.replies.copy_in == CopyInState::Running && !matches!(tag, b'c' | b'f' | b'S' | b'H')
+        if self.session.protocol.replies.copy_in == CopyInState::Running
+            && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
             self.not_copied(tag, cx);
             return None;
         }
-        if self.holds_back(tag) {
-            self.replies.flush(cx);
+        let Session { enforcer, protocol, .. } = self.session;
+        if protocol.replies.holds_back(tag, &enforcer.usage) {
+            protocol.replies.flush(cx);
             return None;
         }
         let whole = rest.get(..total)?;
-        if self.enforcer.throttle.is_limited()
+        if self.session.enforcer.throttle.is_limited()
             && let Some(waits) = self.throttled(header, cx)
         {
             return waits;
         }
-        if !matches!(tag, b'X' | b'c' | b'f') && self.lacks_connection(cx) {
+        let Session { enforcer, protocol, lease, .. } = self.session;
+        if !matches!(tag, b'X' | b'c' | b'f')
+            && lease.lacks_connection(&protocol.replies, enforcer, cx)
+        {
             return self.answered_alone(tag, whole, cx).then_some(total);
         }
-        if self.replies.pending.len() >= PENDING_MAX {
-            self.replies.flush(cx);
+        if protocol.replies.pending.len() >= PENDING_MAX {
+            protocol.replies.flush(cx);
             return None;
         }
         let step = self.client_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
-            self.freshness.end_message();
-            self.enforcer.throttle.end_request();
+            self.session.freshness.end_message();
+            self.session.enforcer.throttle.end_request();
         }
         (step == MessageOutcome::Taken).then_some(total)
     }
@@ -141,16 +233,17 @@ impl<G: Gate> Session<G> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
+        let Session { gate, enforcer, protocol, login, .. } = self.session;
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.client_request(tag, whole, cx),
             b'D' => self.client_describe(whole, cx),
             b'C' => self.client_close(whole, cx),
-            b'S' => self.client_sync(cx),
-            b'H' => self.client_flush(cx),
-            b'c' | b'f' => self.client_copy_end(whole, cx),
+            b'S' => protocol.client_sync(gate, login, enforcer, cx),
+            b'H' => protocol.replies.client_flush(cx),
+            b'c' | b'f' => protocol.replies.client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.
-            b'X' if self.replies.drained(cx) => {
-                self.end(EndReason::Terminated, cx);
+            b'X' if protocol.replies.drained(cx) => {
+                self.session.end(EndReason::Terminated, cx);
                 MessageOutcome::Taken
             }
             // Terminate, with replies still pending. All other types were handled above.
@@ -158,44 +251,12 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Streams COPY data to the server. The COPY statement was already decided.
-    fn copy_data(&mut self, total: usize, cx: &mut StepContext<'_>) -> Option<usize> {
-        match self.replies.copy_in {
-            CopyInState::Running => self.frames.client_pass = total,
-            // The server has not asked for data yet. Wait for the pending replies.
-            CopyInState::No if self.replies.copy_may_come() => {
-                self.replies.flush(cx);
-                return None;
-            }
-            // The server ignores it outside a COPY.
-            CopyInState::No => self.frames.client_drop = total,
-        }
-        Some(0)
-    }
-
     /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
     /// waiting for data, so the message would never be answered.
     fn not_copied(&mut self, tag: u8, cx: &mut StepContext<'_>) {
         match tag {
-            b'X' => self.end(EndReason::Terminated, cx),
-            _ => self.protocol_violation("an unexpected message during COPY", cx),
-        }
-    }
-
-    fn client_copy_end(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        match self.replies.copy_in {
-            CopyInState::Running => {
-                // The reply to the COPY also answers this message.
-                end_copy_in(&self.gate, whole, cx);
-                self.replies.copy_in = CopyInState::No;
-                self.replies.flushed = false;
-                MessageOutcome::Taken
-            }
-            CopyInState::No if self.replies.copy_may_come() => {
-                self.replies.flush(cx);
-                MessageOutcome::Wait
-            }
-            CopyInState::No => MessageOutcome::Taken,
+            b'X' => self.session.end(EndReason::Terminated, cx),
+            _ => self.session.protocol_violation("an unexpected message during COPY", cx),
         }
     }
 
@@ -204,13 +265,13 @@ impl<G: Gate> Session<G> {
         let limit = client_message_bytes_max(header.tag);
         let total = header.total;
         let decision = if total > limit {
-            self.gate.refuse(
+            self.session.gate.refuse(
                 sqlstate::TOO_LARGE,
                 &format!("a message of {total} bytes is over the limit of {limit}"),
                 "split the statement, or load the data with COPY",
             )
         } else {
-            self.gate.refuse(
+            self.session.gate.refuse(
                 NO_MEMORY,
                 &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
                 "try again in a moment, split the statement, or load the data with COPY",
@@ -231,30 +292,43 @@ impl<G: Gate> Session<G> {
             b'E' => (false, ProtocolKind::Execute),
             _ => (false, ProtocolKind::Parse),
         };
-        if self.lacks_connection(cx) {
+        if self.session.lease.lacks_connection(
+            &self.session.protocol.replies,
+            &self.session.enforcer,
+            cx,
+        ) {
             let answered = self.answered_alone(header.tag, b"", cx);
-            self.frames.client_drop = if answered { header.total } else { 0 };
+            self.session.protocol.frames.client_drop = if answered { header.total } else { 0 };
             return answered.then_some(0);
         }
-        if simple && !self.replies.drained(cx) {
+        if simple && !self.session.protocol.replies.drained(cx) {
             return None;
         }
-        match self.admit(decision, protocol, None, cx) {
-            AdmissionOutcome::Refuse(run) => self.send_refused(header.tag, run, cx),
+        match self.session.admit(decision, protocol, None, cx) {
+            AdmissionOutcome::Refuse(run) => send_refused(
+                &mut self.session.protocol,
+                header.tag,
+                run,
+                &mut self.session.freshness,
+                &mut self.session.lease,
+                cx,
+            ),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
         }
-        self.enforcer.throttle.end_request();
-        self.frames.client_drop = header.total;
+        self.session.enforcer.throttle.end_request();
+        self.session.protocol.frames.client_drop = header.total;
         Some(0)
     }
+}
 
+impl<G: Gate> StatementDecider<'_, G> {
     /// Decodes the client's SQL and decides it with [`Session::rule_read`].
     pub(crate) fn rule(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        match self.read(text) {
+        match self.session.protocol.read(text, &mut self.session.gate) {
             Ok(text) => self.rule_read(&text, cx),
             Err(refused) => Some(refused),
         }
@@ -268,26 +342,32 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let decision = self.rule_text(text, cx)?;
-        if let Some(refused) = self.unwritable(&decision) {
+        let Session { gate, protocol, freshness, masking, lease, .. } = self.session;
+        if let Some(refused) = protocol.unwritable(&decision, gate) {
             return Some(refused);
         }
-        if self.uncertain_order(&decision) && self.gate.deployment().is_none() {
-            return Some(self.gate.refuse(
+        if freshness.uncertain_order(&decision, gate) && gate.deployment().is_none() {
+            return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string both uses names and ends a transaction that changed name resolution",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        if let Some(refused) = self.runs_past_changes(&decision.facts)
-            && self.gate.deployment().is_none()
+        if let Some(refused) =
+            runs_past_changes(gate, &decision.facts, &protocol.replies, &mut masking.screening)
+            && gate.deployment().is_none()
         {
             return Some(refused);
         }
-        if let Some(refused) = self.fetches_bound(&decision.facts) {
-            return if self.replies.awaits_end_of_portals(0, cx) { None } else { Some(refused) };
+        if let Some(refused) = protocol.prepared.fetches_bound(&decision.facts, gate) {
+            return if protocol.replies.awaits_end_of_portals(0, cx) {
+                None
+            } else {
+                Some(refused)
+            };
         }
-        if self.asks_of_another(&decision.facts) {
-            return Some(self.gate.refuse(
+        if lease.asks_of_another(&decision.facts, &protocol.replies) {
+            return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "connections are pooled, so the last value of a sequence may belong to another session",
                 "use RETURNING, or read the value in the transaction that generated it",
@@ -312,11 +392,16 @@ impl<G: Gate> Session<G> {
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        if self.screening.taken().is_some() {
+        if self.session.masking.screening.taken().is_some() {
             if self.ends_with_stored(cx) {
                 return None;
             }
-            if let Some(refused) = self.fetches_outdated(&decision, cx) {
+            if let Some(refused) = self.session.masking.screening.fetches_outdated(
+                &decision,
+                &mut self.session.gate,
+                &self.session.protocol.replies,
+                cx,
+            ) {
                 return Some(refused);
             }
         }
@@ -327,54 +412,7 @@ impl<G: Gate> Session<G> {
         for name in &decision.facts.executes {
             prepared.extend(self.executed_decisions(name.as_bytes(), cx)?);
         }
-        Some(self.gate.rule_execute(&decision, &prepared, cx.now))
-    }
-
-    /// Loads the latest configuration. Ends the session and returns false if the principal has lost
-    /// access.
-    pub(crate) fn fresh(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let stamp = self.gate.stamp();
-        match self.gate.refresh(cx.now) {
-            Ok(()) => {
-                if self.gate.stamp() != stamp {
-                    self.note_refreshed();
-                }
-                self.enforcer.usage.set_counting(self.gate.counts_usage());
-                true
-            }
-            Err(reason) => {
-                self.end_with(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
-                false
-            }
-        }
-    }
-
-    /// Returns true if one query string both uses names and ends a transaction in which earlier
-    /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
-    /// the string itself.
-    fn uncertain_order(&self, decision: &PostgresDecision) -> bool {
-        let facts = &decision.facts;
-        let uses_names = !facts.reads.is_empty()
-            || !facts.writes.is_empty()
-            // The server replans a prepared statement with the names in effect when it runs.
-            || !facts.executes.is_empty()
-            || self.uses_unlisted(facts);
-        facts.statements > 1
-            && uses_names
-            && facts.session.contains(&SessionEffect::TransactionEnd)
-            && self.freshness.stale.any()
-    }
-
-    /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
-    /// relations that it creates itself, and temporary relations, whose names resolve to other
-    /// relations once they are dropped.
-    fn uses_unlisted(&self, facts: &StatementFacts) -> bool {
-        use StatementKind as K;
-        let uses_none =
-            |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);
-        let defined = self.freshness.stale.catalog || self.freshness.stale.catalog_in_transaction;
-        (defined && facts.kinds.iter().any(|kind| kind.changes()))
-            || (self.has_temporary_relations() && !facts.kinds.iter().all(uses_none))
+        Some(self.session.gate.rule_execute(&decision, &prepared, cx.now))
     }
 
     /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
@@ -385,9 +423,13 @@ impl<G: Gate> Session<G> {
         name: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Vec<Option<Arc<PostgresDecision>>>> {
-        let mut known: Vec<_> = self.prepared.by_sql.get(name).cloned().unwrap_or_default();
-        known.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
-        if self.backend_has_other(name) || known.is_empty() || known.len() > SQL_PREPARED_MAX {
+        let Session { protocol, lease, .. } = self.session;
+        let mut known: Vec<_> = protocol.prepared.by_sql.get(name).cloned().unwrap_or_default();
+        known.extend(protocol.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
+        if lease.backend_has_other(name, &protocol.prepared)
+            || known.is_empty()
+            || known.len() > SQL_PREPARED_MAX
+        {
             return Some(vec![None]);
         }
         known.iter().map(|decision| self.still_valid(decision, cx)).collect()
@@ -403,70 +445,37 @@ impl<G: Gate> Session<G> {
         let fresh = self.rule_text(&before.text, cx)?;
         Some((fresh.sent() == before.sent()).then_some(fresh))
     }
+}
 
-    /// Tracks the session state that a forwarded statement may change.
-    pub(crate) fn note_effects(
-        &mut self,
-        decision: &Arc<PostgresDecision>,
-        cx: &mut StepContext<'_>,
-    ) {
-        let facts = &decision.facts;
-        if self.apart.login.is_some() {
-            login_change::note_forwarded(self, decision, cx);
-        }
-        if facts.leaves_nothing() {
-            return;
-        }
-        self.note_late(facts);
-        self.note_pin(facts);
-        self.note_change(decision, cx.now);
-        // An opaque statement may change anything (E2).
-        let unknown = !facts.opaque.is_empty();
-        if unknown || facts.session.contains(&SessionEffect::Names) {
-            self.freshness.stale.names_changed();
-        }
-        if unknown || facts.session.contains(&SessionEffect::Definitions) {
-            self.freshness.stale.definitions_changed();
-            let ends = unknown || self.replies.transaction != TransactionStatus::Open;
-            self.note_redefinition(decision, ends, cx);
-            if self.has_temporary_relations() {
-                // The name resolution query also reports the code behind temporary relations.
-                self.freshness.stale.names_changed();
+impl ProtocolState {
+    /// Streams COPY data to the server. The COPY statement was already decided.
+    fn copy_data(&mut self, total: usize, cx: &mut StepContext<'_>) -> Option<usize> {
+        match self.replies.copy_in {
+            CopyInState::Running => self.frames.client_pass = total,
+            // The server has not asked for data yet. Wait for the pending replies.
+            CopyInState::No if self.replies.copy_may_come() => {
+                self.replies.flush(cx);
+                return None;
             }
+            // The server ignores it outside a COPY.
+            CopyInState::No => self.frames.client_drop = total,
         }
-        if facts.session.contains(&SessionEffect::TransactionEnd) {
-            self.may_redefine(cx);
-            self.freshness.stale.transaction_may_end();
-        }
-        self.note_screened(decision);
-        self.note_taken(decision);
-        for cursor in &facts.cursors {
-            if let CursorUse::Declare { name, hold } = cursor {
-                self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
-            }
-        }
-        for name in &facts.prepares {
-            let known = self.prepared.by_sql.entry(name.as_bytes().into()).or_default();
-            if known.len() <= SQL_PREPARED_MAX {
-                known.push(Arc::clone(decision));
-            }
-        }
-        if facts.kinds.contains(&StatementKind::Cursor)
-            || facts.kinds.contains(&StatementKind::Discard)
-        {
-            // A cursor can take over a portal's name, so what Execute would run is no longer known
-            // (E2).
-            self.prepared.portals.retain(<[u8]>::is_empty);
-        }
+        Some(0)
     }
 
-    fn client_sync(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
+    fn client_sync(
+        &mut self,
+        gate: &impl Gate,
+        login: &mut LoginState,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         if self.replies.copy_in == CopyInState::Running {
             // The server ignores Sync during COPY, unless the COPY has just failed. Drop it,
             // because the edge could not tell whether to expect a reply.
             return MessageOutcome::Taken;
         }
-        self.finish_bound(cx);
+        self.finish_bound(gate, login, enforcer, cx);
         write::bare(b'S', cx.out.control());
         self.replies.flushed = true;
         self.replies.pending.push_back(PendingReply::Sync);
@@ -474,10 +483,64 @@ impl<G: Gate> Session<G> {
         self.replies.skipping = false;
         MessageOutcome::Taken
     }
+}
+
+impl ReplyTracker {
+    fn client_copy_end(
+        &mut self,
+        whole: &[u8],
+        gate: &impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
+        match self.copy_in {
+            CopyInState::Running => {
+                // The reply to the COPY also answers this message.
+                end_copy_in(gate, whole, cx);
+                self.copy_in = CopyInState::No;
+                self.flushed = false;
+                MessageOutcome::Taken
+            }
+            CopyInState::No if self.copy_may_come() => {
+                self.flush(cx);
+                MessageOutcome::Wait
+            }
+            CopyInState::No => MessageOutcome::Taken,
+        }
+    }
 
     fn client_flush(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
         write::bare(b'H', cx.out.control());
-        self.replies.flushed = true;
+        self.flushed = true;
         MessageOutcome::Taken
+    }
+}
+
+impl FreshnessTracker {
+    /// Returns true if one query string both uses names and ends a transaction in which earlier
+    /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
+    /// the string itself.
+    fn uncertain_order(&self, decision: &PostgresDecision, gate: &impl Gate) -> bool {
+        let facts = &decision.facts;
+        let uses_names = !facts.reads.is_empty()
+            || !facts.writes.is_empty()
+            // The server replans a prepared statement with the names in effect when it runs.
+            || !facts.executes.is_empty()
+            || self.uses_unlisted(facts, gate);
+        facts.statements > 1
+            && uses_names
+            && facts.session.contains(&SessionEffect::TransactionEnd)
+            && self.stale.any()
+    }
+
+    /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
+    /// relations that it creates itself, and temporary relations, whose names resolve to other
+    /// relations once they are dropped.
+    fn uses_unlisted(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
+        use StatementKind as K;
+        let uses_none =
+            |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);
+        let defined = self.stale.catalog || self.stale.catalog_in_transaction;
+        (defined && facts.kinds.iter().any(|kind| kind.changes()))
+            || (has_temporary_relations(gate) && !facts.kinds.iter().all(uses_none))
     }
 }

@@ -13,19 +13,19 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{Charset, CharsetError};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::Session;
+use crate::session::protocol::ProtocolState;
 use crate::wire::write;
 
 /// untranslatable_character.
 const UNTRANSLATABLE: SqlState = SqlState("22P05");
 
-impl<G: Gate> Session<G> {
+impl ProtocolState {
     /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
     /// supports and the edge does not.
     pub(crate) fn note_charset(&mut self, name: &str) {
         // This runs whenever a pooled connection is attached, so skip the lookup in the common
         // case.
-        self.freshness.charset = match name {
+        self.charset = match name {
             "UTF8" => Charset::UTF8,
             name => Charset::named(name).unwrap_or(Charset::NOT_KNOWN),
         };
@@ -33,16 +33,17 @@ impl<G: Gate> Session<G> {
 
     /// Decodes the client's SQL to UTF-8, or returns a refusal that explains why it cannot.
     pub(crate) fn read<'t>(
-        &mut self,
+        &self,
         text: &'t [u8],
+        gate: &mut impl Gate,
     ) -> Result<Cow<'t, [u8]>, Arc<PostgresDecision>> {
-        self.freshness.charset.read(text).map_err(|error| match error {
-            CharsetError::Character { .. } => self.gate.refuse(
+        self.charset.read(text).map_err(|error| match error {
+            CharsetError::Character { .. } => gate.refuse(
                 UNTRANSLATABLE,
                 &error.to_string(),
                 "send the SQL in the encoding set by client_encoding, or SET client_encoding",
             ),
-            CharsetError::Encoding(_) => self.gate.refuse(
+            CharsetError::Encoding(_) => gate.refuse(
                 sqlstate::REFUSED,
                 &format!("{error}, and the statement is not ASCII"),
                 "SET client_encoding = 'UTF8' and send it again",
@@ -53,20 +54,19 @@ impl<G: Gate> Session<G> {
     /// Returns true if the server is certain to read UTF-8, because nothing in flight could change
     /// its encoding.
     pub(crate) fn server_reads_utf8(&self) -> bool {
-        self.freshness.charset.is_utf8()
-            && self.replies.pending.is_empty()
-            && !self.replies.series_open
+        self.charset.is_utf8() && self.replies.pending.is_empty() && !self.replies.series_open
     }
 
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.
     pub(crate) fn unwritable(
-        &mut self,
+        &self,
         decision: &PostgresDecision,
+        gate: &mut impl Gate,
     ) -> Option<Arc<PostgresDecision>> {
         let sure =
             self.server_reads_utf8() || decision.sent().is_ascii() || decision.in_ascii().is_some();
         (!sure).then(|| {
-            self.gate.refuse(
+            gate.refuse(
                 sqlstate::REFUSED,
                 "a non-ASCII character combined with UESCAPE cannot be forwarded in this client_encoding or in a pipeline",
                 "write the constant without U& and UESCAPE",
@@ -88,13 +88,13 @@ impl<G: Gate> Session<G> {
     pub(crate) fn name_is_sure(&self, name: &[u8]) -> bool {
         name.is_ascii() || self.server_reads_utf8()
     }
+}
 
-    /// Builds the refusal for a non-ASCII name that could be confused with another.
-    pub(crate) fn unsure_name(&mut self) -> Arc<PostgresDecision> {
-        self.gate.refuse(
-            sqlstate::REFUSED,
-            "the name of a prepared statement or portal is not in ASCII",
-            "name it in ASCII, or use SQL's PREPARE or DECLARE",
-        )
-    }
+/// Builds the refusal for a non-ASCII name that could be confused with another.
+pub(crate) fn unsure_name(gate: &mut impl Gate) -> Arc<PostgresDecision> {
+    gate.refuse(
+        sqlstate::REFUSED,
+        "the name of a prepared statement or portal is not in ASCII",
+        "name it in ASCII, or use SQL's PREPARE or DECLARE",
+    )
 }

@@ -17,13 +17,20 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::admission::AdmissionOutcome;
 use crate::session::bind_admission::AdmittedBind;
+use crate::session::freshness::deferred_execution::{looks_up_late, runs_past_changes};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
+use crate::session::limits::metering::{reads_what_others_define, unboundable};
 use crate::session::login_change::routing::{self, RouteStage};
+use crate::session::masking::rollback_oracle::guesses_ahead;
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{PREPARED_MAX, Session, StepContext};
+use crate::session::{PREPARED_MAX, RequestHandler, Session, StatementDecider, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write::{self, AS_THE_SERVER};
 
@@ -101,13 +108,14 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     }
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        let unsettled = !self.name.is_empty() && session.shares_unsettled(self.name);
-        !unsettled && !session.awaits_deallocate(self.name, cx)
+        let unsettled = !self.name.is_empty()
+            && session.protocol.replies.shares_unsettled(self.name, &session.lease);
+        !unsettled && !session.protocol.replies.awaits_deallocate(self.name, cx)
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.knows_names()
-            || session.ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
+        (session.freshness.knows_names(&session.gate)
+            || session.decider().ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
             && session.fresh(cx)
     }
 
@@ -129,7 +137,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
-        let decision = session.rule(self.text, cx)?;
+        let decision = session.decider().rule(self.text, cx)?;
         Some(Ok(bound_settings::provisional(&mut session.gate, decision, cx.now)))
     }
 
@@ -140,7 +148,11 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         routing::route(session, decision, RouteStage::Parse, cx).unwrap_or_else(|| {
-            session.too_many(session.prepared.statements.len(), "prepared statements")
+            too_many(
+                &mut session.gate,
+                session.protocol.prepared.statements.len(),
+                "prepared statements",
+            )
         })
     }
 
@@ -161,20 +173,21 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        let (types, stamp) = (self.types.into(), session.gate.stamp());
+        let Session { gate, protocol, lease, .. } = session;
+        let (types, stamp) = (self.types.into(), gate.stamp());
         let prepared = PreparedStatement { decision, types, described: None, stamp };
-        if session.parse_shared(self.name, &prepared, cx) {
+        if lease.parse_shared(self.name, &prepared, protocol, cx) {
             return;
         }
         if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
             cx.out.prepare(permit).extend_from_slice(whole);
         } else {
-            let text = session.bytes_of(&prepared.decision);
+            let text = protocol.bytes_of(&prepared.decision);
             write::parse(self.name, text, self.types, cx.out.prepare(permit));
         }
-        session.replies.in_series();
-        let undo = session.prepared.set_statement(self.name, Some(prepared));
-        session.replies.pending.push_back(PendingReply::Parse(undo, None));
+        protocol.replies.in_series();
+        let undo = protocol.prepared.set_statement(self.name, Some(prepared));
+        protocol.replies.pending.push_back(PendingReply::Parse(undo, None));
     }
 }
 
@@ -189,13 +202,13 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     }
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.replies.statement_unsettled(self.statement)
-            && !session.awaits_deallocate(self.statement, cx)
+        !session.protocol.replies.statement_unsettled(self.statement)
+            && !session.protocol.replies.awaits_deallocate(self.statement, cx)
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.knows_names()
-            || session.ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
+        (session.freshness.knows_names(&session.gate)
+            || session.decider().ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
             && session.fresh(cx)
     }
 
@@ -204,11 +217,11 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        let names = &session.prepared;
+        let names = &session.protocol.prepared;
         let known = names.statements.get(self.statement);
         match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
             Some(prepared) => {
-                Some(session.renewed(self.statement, prepared, cx)?.map(|mut renewed| {
+                Some(session.decider().renewed(self.statement, prepared, cx)?.map(|mut renewed| {
                     renewed.bound = bound_settings::bound(
                         &mut session.gate,
                         &renewed.prepared.decision,
@@ -221,7 +234,10 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
                     renewed
                 }))
             }
-            None => Some(Err(session.unknown_statement(self.statement))),
+            None => Some(Err(session
+                .protocol
+                .prepared
+                .unknown_statement(self.statement, &mut session.gate))),
         }
     }
 
@@ -231,9 +247,11 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         ruled: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        screened_write_back::refusal(session, ruled.decision(), self.tail)
+        screened_write_back::refusal(&mut session.gate, ruled.decision(), self.tail)
             .or_else(|| routing::route(session, ruled.decision(), RouteStage::Start, cx))
-            .unwrap_or_else(|| session.too_many(session.prepared.portals.len(), "portals"))
+            .unwrap_or_else(|| {
+                too_many(&mut session.gate, session.protocol.prepared.portals.len(), "portals")
+            })
     }
 
     fn admitted(
@@ -254,30 +272,31 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
+        let Session { gate, enforcer, protocol, lease, .. } = session;
         let is_binary = frame::has_binary(self.tail);
         let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
-        let decision = session.renew(self.statement, renewed, cx);
+        let decision = protocol.renew(self.statement, renewed, lease, cx);
         // The server plans the statement now, which may run functions.
-        session.note_pin(&decision.facts);
+        lease.note_pin(&decision.facts);
         cx.out.prepare(permit).extend_from_slice(whole);
-        session.replies.in_series();
+        protocol.replies.in_series();
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
-            session.enforcer.usage.forget_cursor(self.portal);
+            enforcer.usage.forget_cursor(self.portal);
         } else {
-            session.prepared.bound.insert(portal_name(self.portal).into());
+            protocol.prepared.bound.insert(portal_name(self.portal).into());
         }
-        let (stamp, bind) = (session.gate.stamp(), self.tail.into());
-        let names = Arc::clone(session.gate.names());
+        let (stamp, bind) = (gate.stamp(), self.tail.into());
+        let names = Arc::clone(gate.names());
         let grant = run.as_ref().and_then(|it| it.0.grant());
         if let Some(mut admitted) = run {
             admitted.1.decision = Arc::clone(&decision);
-            session.apart.planned.push_back((self.portal.into(), *admitted));
+            protocol.planned.push_back((self.portal.into(), *admitted));
         }
         let portal = Portal { decision, stamp, names, bind, types, grant };
-        session.enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
-        let undo = session.prepared.set_portal(self.portal, Some(portal));
-        session.replies.pending.push_back(PendingReply::Bind(undo));
+        enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
+        let undo = protocol.prepared.set_portal(self.portal, Some(portal));
+        protocol.replies.pending.push_back(PendingReply::Bind(undo));
     }
 }
 
@@ -288,15 +307,19 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.portal_unsettled(self.portal, cx)
+        !session.protocol.portal_unsettled(self.portal, cx)
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         // The statement's own names were resolved at Bind, but the functions that it calls resolve
         // theirs when they run.
-        let knows = session.knows_names()
-            || !session.looks_up_late(self.portal)
-            || session.ready_to_rule(None, cx) == DecisionReadiness::Yes;
+        let knows = session.freshness.knows_names(&session.gate)
+            || !looks_up_late(
+                &session.protocol.prepared,
+                self.portal,
+                &mut session.masking.screening,
+            )
+            || session.decider().ready_to_rule(None, cx) == DecisionReadiness::Yes;
         knows && session.fresh(cx)
     }
 
@@ -305,7 +328,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<ExecuteDecision, Arc<PostgresDecision>>> {
-        let Some(portal) = session.prepared.portals.get(self.portal) else {
+        let Some(portal) = session.protocol.prepared.portals.get(self.portal) else {
             let what = "no portal with this name was created by Bind";
             let next = "use FETCH for a cursor, or bind again";
             return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
@@ -315,17 +338,25 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             portal.stamp == session.gate.stamp() && portal.decision.facts.executes.is_empty();
         let decision = match stands {
             true => Some(Arc::clone(&portal.decision)),
-            false => session.portal_decision(&portal.clone(), cx)?,
+            false => {
+                let portal = portal.clone();
+                session.decider().portal_decision(&portal, cx)?
+            }
         };
         let Some(decision) = decision else {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
-        if let Some(refused) = session.runs_past_changes(&decision.facts) {
+        if let Some(refused) = runs_past_changes(
+            &mut session.gate,
+            &decision.facts,
+            &session.protocol.replies,
+            &mut session.masking.screening,
+        ) {
             return Some(Err(refused));
         }
-        match session.fetches_bound(&decision.facts) {
-            Some(_) if session.replies.awaits_end_of_portals(0, cx) => None,
+        match session.protocol.prepared.fetches_bound(&decision.facts, &mut session.gate) {
+            Some(_) if session.protocol.replies.awaits_end_of_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
             None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
         }
@@ -345,16 +376,29 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return LimitCheck::Kept;
         }
         // A suspended portal resumes even if its names have been redefined in the meantime.
-        let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
+        let suspends = self.row_limit > 0 && reads_what_others_define(&session.gate, facts);
         ruled.metered = suspends
-            || session.is_metered(facts, &policy.limits, Some(self.portal))
+            || session.protocol.replies.is_metered(
+                facts,
+                &policy.limits,
+                Some(self.portal),
+                &session.gate,
+                &session.freshness,
+                &session.enforcer.usage,
+            )
             || session.enforcer.has_approved_limit(&ruled.decision);
         if ruled.metered
-            && let Some((what, next)) = session.unboundable(facts, &policy.limits)
+            && let Some((what, next)) = unboundable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
-        match session.runs_behind(&ruled.decision, ruled.metered, cx) {
+        match session.protocol.replies.runs_behind(
+            &ruled.decision,
+            ruled.metered,
+            &session.gate,
+            &session.lease,
+            cx,
+        ) {
             true => LimitCheck::Wait,
             false => LimitCheck::Kept,
         }
@@ -367,8 +411,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
-        if session.has_planned()
-            && let Some(planned) = session.take_planned(self.portal, decision, cx)
+        if session.protocol.has_planned()
+            && let Some(planned) = session.protocol.take_planned(self.portal, decision, cx)
         {
             return planned;
         }
@@ -396,49 +440,50 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_limit(&decision) {
             session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
-            approved_rows::count_before(session, cx);
+            approved_rows::count_before(
+                &mut session.protocol,
+                &mut session.freshness,
+                &mut session.enforcer.usage,
+                cx,
+            );
         }
-        if let Some(portal) = session.prepared.portals.get_mut(self.portal) {
+        if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
             portal.grant = permit.grant();
         }
         if !decision.written_back.is_empty() || decision.rewritten.is_some() {
-            let portal = session.prepared.portals.get(self.portal);
+            let portal = session.protocol.prepared.portals.get(self.portal);
             let bind = portal.map(|portal| Arc::clone(&portal.bind));
-            session.tell_written_back(&decision, &bind.unwrap_or_default(), cx);
+            session.masking.tell_written_back(
+                &decision,
+                &bind.unwrap_or_default(),
+                &session.protocol,
+                &mut session.enforcer,
+                cx,
+            );
         }
-        session.describe_screened(self.portal, &decision, cx);
-        session.vacate_for(&decision.facts, cx);
+        session.masking.screening.describe_screened(
+            self.portal,
+            &decision,
+            &mut session.protocol.replies,
+            cx,
+        );
+        session.lease.vacate_for(&decision.facts, &mut session.protocol, cx);
         cx.out.statement(permit).extend_from_slice(whole);
-        session.replies.in_series();
+        session.protocol.replies.in_series();
         session.note_effects(&decision, cx);
         if !decision.facts.settings.is_empty() {
-            bound_settings::note_values(session, self.portal, &decision);
+            bound_settings::note_values(
+                &session.protocol.prepared,
+                self.portal,
+                &decision,
+                &mut session.changes,
+            );
         }
-        session.replies.pending.push_back(PendingReply::Execute(run));
+        session.protocol.replies.pending.push_back(PendingReply::Execute(run));
     }
 }
 
 impl<G: Gate> Session<G> {
-    /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
-    /// Execute (E1).
-    pub(crate) fn fetches_bound(
-        &mut self,
-        facts: &StatementFacts,
-    ) -> Option<Arc<PostgresDecision>> {
-        let bound = |cursor: &CursorUse| match cursor {
-            CursorUse::Fetch(name) => self.prepared.bound.contains(portal_name(name.as_bytes())),
-            _ => false,
-        };
-        if !facts.cursors.iter().any(bound) {
-            return None;
-        }
-        Some(self.gate.refuse(
-            sqlstate::REFUSED,
-            "FETCH and MOVE are not supported on a portal that was created by Bind",
-            "use Execute for it, or DECLARE a cursor",
-        ))
-    }
-
     /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
     /// because nothing runs before its Execute.
     pub(crate) fn admit_prepared(
@@ -454,34 +499,9 @@ impl<G: Gate> Session<G> {
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => AdmissionOutcome::Wait,
         }
     }
+}
 
-    /// Returns true if an Execute must wait for the pending replies, either because it is metered
-    /// and its rows must not mix with others, or because its admission depends on those replies.
-    fn runs_behind(
-        &mut self,
-        decision: &PostgresDecision,
-        metered: bool,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        let counts = metered && self.replies.copy_may_come();
-        let waits =
-            counts || self.guesses_ahead(decision, cx) || self.names_unsettled(&decision.facts, cx);
-        if waits {
-            self.replies.flush(cx);
-        }
-        waits
-    }
-
-    /// Refuses another prepared statement or portal if `count` has reached the limit.
-    fn too_many(&mut self, count: usize, what: &str) -> LimitCheck {
-        if count < PREPARED_MAX {
-            return LimitCheck::Kept;
-        }
-        let what = format!("the session has {PREPARED_MAX} {what}");
-        let next = "close those that are not needed";
-        LimitCheck::Refused(self.gate.refuse(sqlstate::TOO_LARGE, &what, next))
-    }
-
+impl<G: Gate> StatementDecider<'_, G> {
     /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
     /// denied, and `None` if the decision is pending.
     fn renewed(
@@ -490,52 +510,98 @@ impl<G: Gate> Session<G> {
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        let stamp = self.gate.stamp();
+        let stamp = self.session.gate.stamp();
         // E1: the target of an EXECUTE can change without a change of configuration.
         if prepared.stamp == stamp && prepared.decision.facts.executes.is_empty() {
-            let lacks = !self.backend_has(name, &prepared);
+            let lacks = !self.session.lease.backend_has(name, &prepared);
             return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false, bound: None }));
         }
         let fresh = self.rule_again(&prepared.decision.text, cx)?;
-        let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
+        let fresh = bound_settings::provisional(&mut self.session.gate, fresh, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
         let differs = fresh.sent() != prepared.decision.sent();
         let prepared = PreparedStatement { decision: fresh, stamp, ..prepared };
-        let lacks = differs || !self.backend_has(name, &prepared);
+        let lacks = differs || !self.session.lease.backend_has(name, &prepared);
         Some(Ok(RevalidatedStatement { prepared, lacks, changed: true, bound: None }))
-    }
-
-    /// Stores a revalidated statement, and prepares it again if the server has different SQL or
-    /// none.
-    fn renew(
-        &mut self,
-        name: &[u8],
-        renewed: RevalidatedStatement,
-        cx: &mut StepContext<'_>,
-    ) -> Arc<PostgresDecision> {
-        let RevalidatedStatement { prepared, lacks, changed, bound } = renewed;
-        let undo = match changed {
-            true => self.prepared.set_statement(name, Some(prepared.clone())),
-            false => UndoRecord::Nothing,
-        };
-        if lacks {
-            self.prepare_again(name, &prepared, undo, cx);
-        }
-        bound.unwrap_or(prepared.decision)
     }
 
     /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
     fn ready_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
-        let decision =
-            self.prepared.statements.get(name).map(|prepared| Arc::clone(&prepared.decision));
+        let decision = self
+            .session
+            .protocol
+            .prepared
+            .statements
+            .get(name)
+            .map(|prepared| Arc::clone(&prepared.decision));
         self.ready_to_rule(decision.as_ref().map(|decision| &*decision.text), cx)
     }
 
-    fn unknown_statement(&mut self, name: &[u8]) -> Arc<PostgresDecision> {
-        if self.prepared.by_sql.contains_key(name) {
-            return self.gate.refuse(
+    /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
+    /// the statement is now denied, and `None` if the decision is pending.
+    pub(super) fn restore(
+        &mut self,
+        name: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<(), Arc<PostgresDecision>>> {
+        let Session { gate, protocol, lease, .. } = self.session;
+        let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
+            return Some(Err(protocol.prepared.unknown_statement(name, gate)));
+        };
+        if lease.backend_has(name, &prepared) {
+            return Some(Ok(()));
+        }
+        // E1: decide the statement again before sending it, however long ago it was prepared.
+        if self.ready_to_bind(name, cx) == DecisionReadiness::Wait || !self.session.fresh(cx) {
+            return None;
+        }
+        Some(self.renewed(name, prepared, cx)?.map(|renewed| {
+            drop(self.session.protocol.renew(name, renewed, &mut self.session.lease, cx))
+        }))
+    }
+}
+
+impl<G: Gate> RequestHandler<'_, G> {
+    pub(crate) fn refuse_series(
+        &mut self,
+        decision: &Arc<PostgresDecision>,
+        protocol: ProtocolKind,
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
+        if let AdmissionOutcome::Refuse(run) = self.session.admit(decision, protocol, None, cx) {
+            self.session.protocol.replies.send_refused_series(run, cx);
+        }
+        MessageOutcome::Taken
+    }
+}
+
+impl PreparedNames {
+    /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
+    /// Execute (E1).
+    pub(crate) fn fetches_bound(
+        &self,
+        facts: &StatementFacts,
+        gate: &mut impl Gate,
+    ) -> Option<Arc<PostgresDecision>> {
+        let bound = |cursor: &CursorUse| match cursor {
+            CursorUse::Fetch(name) => self.bound.contains(portal_name(name.as_bytes())),
+            _ => false,
+        };
+        if !facts.cursors.iter().any(bound) {
+            return None;
+        }
+        Some(gate.refuse(
+            sqlstate::REFUSED,
+            "FETCH and MOVE are not supported on a portal that was created by Bind",
+            "use Execute for it, or DECLARE a cursor",
+        ))
+    }
+
+    fn unknown_statement(&self, name: &[u8], gate: &mut impl Gate) -> Arc<PostgresDecision> {
+        if self.by_sql.contains_key(name) {
+            return gate.refuse(
                 sqlstate::UNKNOWN_STATEMENT,
                 "no prepared statement with this name was created by Parse",
                 "run it with EXECUTE, or prepare it by Parse under another name",
@@ -548,46 +614,68 @@ impl<G: Gate> Session<G> {
                 format!("prepared statement \"{}\" does not exist", String::from_utf8_lossy(name))
             }
         };
-        self.gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, AS_THE_SERVER)
+        gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, AS_THE_SERVER)
     }
+}
 
-    /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
-    /// the statement is now denied, and `None` if the decision is pending.
-    pub(super) fn restore(
+impl ReplyTracker {
+    /// Returns true if an Execute must wait for the pending replies, either because it is metered
+    /// and its rows must not mix with others, or because its admission depends on those replies.
+    fn runs_behind(
         &mut self,
-        name: &[u8],
+        decision: &PostgresDecision,
+        metered: bool,
+        gate: &impl Gate,
+        lease: &ConnectionLease,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<(), Arc<PostgresDecision>>> {
-        let Some(prepared) = self.prepared.statements.get(name).cloned() else {
-            return Some(Err(self.unknown_statement(name)));
-        };
-        if self.backend_has(name, &prepared) {
-            return Some(Ok(()));
+    ) -> bool {
+        let counts = metered && self.copy_may_come();
+        let waits = counts
+            || guesses_ahead(gate, decision, self, cx)
+            || lease.names_unsettled(&decision.facts, self, cx);
+        if waits {
+            self.flush(cx);
         }
-        // E1: decide the statement again before sending it, however long ago it was prepared.
-        if self.ready_to_bind(name, cx) == DecisionReadiness::Wait || !self.fresh(cx) {
-            return None;
-        }
-        Some(self.renewed(name, prepared, cx)?.map(|renewed| drop(self.renew(name, renewed, cx))))
-    }
-
-    pub(crate) fn refuse_series(
-        &mut self,
-        decision: &Arc<PostgresDecision>,
-        protocol: ProtocolKind,
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
-        if let AdmissionOutcome::Refuse(run) = self.admit(decision, protocol, None, cx) {
-            self.send_refused_series(run, cx);
-        }
-        MessageOutcome::Taken
+        waits
     }
 
     /// Sends a Parse that fails in place of the refused message, so that the server raises the
     /// error and skips to Sync (E4).
     pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
         write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control());
-        self.replies.in_series();
-        self.replies.pending.push_back(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
+        self.in_series();
+        self.pending.push_back(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
     }
+}
+
+impl ProtocolState {
+    /// Stores a revalidated statement, and prepares it again if the server has different SQL or
+    /// none.
+    fn renew(
+        &mut self,
+        name: &[u8],
+        renewed: RevalidatedStatement,
+        lease: &mut ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> Arc<PostgresDecision> {
+        let RevalidatedStatement { prepared, lacks, changed, bound } = renewed;
+        let undo = match changed {
+            true => self.prepared.set_statement(name, Some(prepared.clone())),
+            false => UndoRecord::Nothing,
+        };
+        if lacks {
+            lease.prepare_again(name, &prepared, undo, self, cx);
+        }
+        bound.unwrap_or(prepared.decision)
+    }
+}
+
+/// Refuses another prepared statement or portal if `count` has reached the limit.
+fn too_many(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
+    if count < PREPARED_MAX {
+        return LimitCheck::Kept;
+    }
+    let what = format!("the session has {PREPARED_MAX} {what}");
+    let next = "close those that are not needed";
+    LimitCheck::Refused(gate.refuse(sqlstate::TOO_LARGE, &what, next))
 }

@@ -9,11 +9,14 @@ use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::limits::metering::PostgresUsage;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{Session, StepContext};
+use crate::session::{Session, StatementDecider, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write;
 
@@ -24,11 +27,11 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.replies.drained(cx)
+        session.protocol.replies.drained(cx)
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.ready_to_rule(None, cx) == DecisionReadiness::Yes && session.fresh(cx)
+        session.decider().ready_to_rule(None, cx) == DecisionReadiness::Yes && session.fresh(cx)
     }
 
     fn ruled(
@@ -36,7 +39,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
-        session.rule_called(self, cx).map(Ok)
+        session.decider().rule_called(self, cx).map(Ok)
     }
 
     fn bounds(
@@ -73,51 +76,60 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     ) {
         cx.out.statement(permit).extend_from_slice(whole);
         session.note_effects(&decision, cx);
-        session.replies.push_query(run);
+        session.protocol.replies.push_query(run);
     }
 }
 
-impl<G: Gate> Session<G> {
+impl<G: Gate> StatementDecider<'_, G> {
     /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
     fn rule_called(
         &mut self,
         call: &frame::FunctionCall,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
+        let Some(text) = self.session.gate.function_call_text(call.oid, call.arguments) else {
             let what = "the OID in the fast-path function call is unknown";
-            return Some(self.only_by_select(what));
+            return Some(only_by_select(&mut self.session.gate, what));
         };
         let decision = self.rule_read(text.as_bytes(), cx)?;
+        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         // Deciding loads the latest catalog, in which the function may have been renamed.
-        if self.gate.function_call_text(call.oid, call.arguments) != Some(text) {
-            return Some(self.only_by_select("the function was renamed concurrently"));
+        if gate.function_call_text(call.oid, call.arguments) != Some(text) {
+            return Some(only_by_select(gate, "the function was renamed concurrently"));
         }
-        Some(self.as_call(decision))
+        Some(protocol.replies.as_call(decision, gate, freshness, &enforcer.usage))
     }
+}
 
+impl ReplyTracker {
     pub(crate) fn send_refused_call(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
         write::refused_call(cx.out.control());
-        self.replies.push_query(run);
+        self.push_query(run);
     }
 
     /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
-    fn as_call(&mut self, decision: Arc<PostgresDecision>) -> Arc<PostgresDecision> {
+    fn as_call(
+        &self,
+        decision: Arc<PostgresDecision>,
+        gate: &mut impl Gate,
+        freshness: &FreshnessTracker,
+        usage: &PostgresUsage,
+    ) -> Arc<PostgresDecision> {
         let policy = &decision.policy;
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return decision;
         }
         let what = if decision.rewritten.is_some() || decision.screen.is_some() {
             "the result of a fast-path function call cannot be masked"
-        } else if self.is_metered(&decision.facts, &policy.limits, None) {
+        } else if self.is_metered(&decision.facts, &policy.limits, None, gate, freshness, usage) {
             "the result of a fast-path function call cannot be counted against limits"
         } else {
             return decision;
         };
-        self.only_by_select(what)
+        only_by_select(gate, what)
     }
+}
 
-    fn only_by_select(&mut self, what: &str) -> Arc<PostgresDecision> {
-        self.gate.refuse(sqlstate::REFUSED, what, "call the function with SELECT")
-    }
+fn only_by_select(gate: &mut impl Gate, what: &str) -> Arc<PostgresDecision> {
+    gate.refuse(sqlstate::REFUSED, what, "call the function with SELECT")
 }

@@ -12,3 +12,33 @@ pub(super) mod prepared_names;
 pub(super) mod replies;
 pub(super) mod simple_query;
 pub(super) mod upstream;
+
+use writ_sql::Charset;
+
+use crate::session::bind_admission::RecordedBinds;
+use crate::session::protocol::partial_frames::PartialFrames;
+use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::protocol::replies::ReplyTracker;
+
+/// The state of the wire protocol between one client and its server.
+#[derive(Debug)]
+pub(crate) struct ProtocolState {
+    pub(crate) replies: ReplyTracker,
+    pub(crate) prepared: PreparedNames,
+    pub(crate) frames: PartialFrames,
+    pub(crate) planned: RecordedBinds,
+    /// The client encoding, as last reported by the server.
+    pub(crate) charset: Charset,
+}
+
+impl Default for ProtocolState {
+    fn default() -> Self {
+        Self {
+            replies: ReplyTracker::default(),
+            prepared: PreparedNames::default(),
+            frames: PartialFrames::default(),
+            planned: RecordedBinds::default(),
+            charset: Charset::UTF8,
+        }
+    }
+}

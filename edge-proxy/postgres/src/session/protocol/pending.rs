@@ -6,9 +6,12 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::facts::SessionEffect;
 
 use super::prepared_names::{Portal, PreparedStatement};
-use crate::gate::Gate;
+use crate::session::StepContext;
+use crate::session::freshness::FreshnessTracker;
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{Session, StepContext};
 use crate::wire::write;
 
 /// A record that reverts a message's assumed effect if the server rejects the message.
@@ -178,13 +181,15 @@ fn ends_transaction(run: &RunningStatement) -> bool {
     }
 }
 
-impl<G: Gate> Session<G> {
+impl ReplyTracker {
     /// Returns true if the connection is pooled and the statement under `name` depends on pending
     /// replies, which determine what to send.
-    pub(crate) fn shares_unsettled(&self, name: &[u8]) -> bool {
-        !self.backend_is_own() && self.replies.statement_unsettled(name)
+    pub(crate) fn shares_unsettled(&self, name: &[u8], lease: &ConnectionLease) -> bool {
+        !lease.backend_is_own() && self.statement_unsettled(name)
     }
+}
 
+impl ProtocolState {
     /// Returns true if the portal under `name` depends on pending replies, including one that may
     /// end the transaction.
     pub(crate) fn portal_unsettled(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
@@ -203,7 +208,12 @@ impl<G: Gate> Session<G> {
 
     /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
     /// them in reverse order. Returns the statements among them in their original order.
-    pub(crate) fn skip_to_sync(&mut self, cx: &mut StepContext<'_>) -> Vec<RunningStatement> {
+    pub(crate) fn skip_to_sync(
+        &mut self,
+        freshness: &mut FreshnessTracker,
+        lease: &mut ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> Vec<RunningStatement> {
         let end = self
             .replies
             .pending
@@ -212,13 +222,13 @@ impl<G: Gate> Session<G> {
             .unwrap_or(self.replies.pending.len());
         self.replies.skipping = end == self.replies.pending.len();
         // A reading of row counts is skipped with its statement.
-        self.freshness.probe.take_if(|probe| probe.counts_rows());
+        freshness.probe.take_if(|probe| probe.counts_rows());
         let (mut runs, mut skips_query) = (Vec::new(), false);
         for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
             if let Some(undo) = pending.undo() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);
                 if let Some(name) = undo.statement() {
-                    self.doubt_statement(name);
+                    lease.doubt_statement(name);
                 }
                 self.prepared.undo(undo, &mut self.replies.pending);
             }

@@ -11,10 +11,13 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::ends_transactions;
+use crate::session::limits::metering::{ends_transactions, reads_what_others_define, unboundable};
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::write;
@@ -35,11 +38,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     type Permit = Permit;
 
     fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.replies.drained(cx)
+        session.protocol.replies.drained(cx)
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.knows_names() || session.ready_to_rule(Some(self.0), cx) == DecisionReadiness::Yes)
+        (session.freshness.knows_names(&session.gate)
+            || session.decider().ready_to_rule(Some(self.0), cx) == DecisionReadiness::Yes)
             && session.fresh(cx)
     }
 
@@ -48,7 +52,10 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
-        session.rule(self.0, cx).map(|decision| Ok(QueryDecision { decision, metered: false }))
+        session
+            .decider()
+            .rule(self.0, cx)
+            .map(|decision| Ok(QueryDecision { decision, metered: false }))
     }
 
     fn bounds(
@@ -57,7 +64,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let refusal = screened_write_back::refusal(session, &ruled.decision, &[]);
+        let refusal = screened_write_back::refusal(&mut session.gate, &ruled.decision, &[]);
         if let Some(check) =
             refusal.or_else(|| routing::route(session, &ruled.decision, RouteStage::Start, cx))
         {
@@ -65,7 +72,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         let policy = &ruled.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
-        if !denied && races_with_itself(session, &ruled.decision) {
+        if !denied && races_with_itself(&session.gate, &ruled.decision) {
             return LimitCheck::Refused(session.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
@@ -73,12 +80,28 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             ));
         }
         ruled.metered = !denied
-            && (session.is_metered(&ruled.decision.facts, &policy.limits, None)
-                || session.enforcer.has_approved_limit(&ruled.decision));
-        match ruled.metered.then(|| session.unwrappable(&ruled.decision)).flatten() {
+            && (session.protocol.replies.is_metered(
+                &ruled.decision.facts,
+                &policy.limits,
+                None,
+                &session.gate,
+                &session.freshness,
+                &session.enforcer.usage,
+            ) || session.enforcer.has_approved_limit(&ruled.decision));
+        match ruled
+            .metered
+            .then(|| {
+                session.protocol.replies.unwrappable(
+                    &ruled.decision,
+                    &mut session.gate,
+                    &session.lease,
+                )
+            })
+            .flatten()
+        {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.seal_for(&ruled.decision, cx)
+                session.decider().seal_for(&ruled.decision, cx)
             }
             None => LimitCheck::Kept,
         }
@@ -101,51 +124,77 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        session.tell_written_back(&decision, &[], cx);
+        session.masking.tell_written_back(
+            &decision,
+            &[],
+            &session.protocol,
+            &mut session.enforcer,
+            cx,
+        );
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_limit(&decision) {
             session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
-            if session.needs_wrap(&decision.facts) {
-                return session.begin_wrap(permit, run, cx);
+            if session.protocol.replies.needs_wrap(&decision.facts) {
+                return session.protocol.begin_wrap(
+                    permit,
+                    run,
+                    &mut session.lease,
+                    &mut session.enforcer.usage,
+                    cx,
+                );
             }
-            approved_rows::count_before(session, cx);
+            approved_rows::count_before(
+                &mut session.protocol,
+                &mut session.freshness,
+                &mut session.enforcer.usage,
+                cx,
+            );
         }
-        session.vacate_for(&decision.facts, cx);
-        session.note_unnamed_dropped();
-        write::query(session.bytes_of(&decision), cx.out.statement(permit));
+        session.lease.vacate_for(&decision.facts, &mut session.protocol, cx);
+        session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
+        write::query(session.protocol.bytes_of(&decision), cx.out.statement(permit));
         session.note_effects(&decision, cx);
-        session.replies.push_query(run);
+        session.protocol.replies.push_query(run);
     }
 }
 
 /// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
 /// told from another session's, so the committed change would get an error (E10).
 #[inline]
-fn races_with_itself<G: Gate>(session: &Session<G>, decision: &PostgresDecision) -> bool {
+fn races_with_itself(gate: &impl Gate, decision: &PostgresDecision) -> bool {
     let facts = &decision.facts;
     ends_transactions(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
         && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
         && facts.redefines()
-        && session.reads_what_others_define(facts)
+        && reads_what_others_define(gate, facts)
         && writ_sql::may_return_rows(&String::from_utf8_lossy(&decision.text))
-        && (!is_approved_ddl_under_locks(decision) || session.gate.calls_user_functions(decision))
+        && (!is_approved_ddl_under_locks(decision) || gate.calls_user_functions(decision))
 }
 
-impl<G: Gate> Session<G> {
+impl ReplyTracker {
     /// Refuses a query whose limits cannot be enforced in this form.
-    fn unwrappable(&mut self, decision: &PostgresDecision) -> Option<Arc<PostgresDecision>> {
-        let (what, next) = self.why_unwrappable(decision)?;
-        Some(self.gate.refuse(sqlstate::REFUSED, what, next))
+    fn unwrappable(
+        &self,
+        decision: &PostgresDecision,
+        gate: &mut impl Gate,
+        lease: &ConnectionLease,
+    ) -> Option<Arc<PostgresDecision>> {
+        let (what, next) = self.why_unwrappable(decision, lease)?;
+        Some(gate.refuse(sqlstate::REFUSED, what, next))
     }
 
-    fn why_unwrappable(&self, decision: &PostgresDecision) -> Option<(&'static str, &'static str)> {
+    fn why_unwrappable(
+        &self,
+        decision: &PostgresDecision,
+        lease: &ConnectionLease,
+    ) -> Option<(&'static str, &'static str)> {
         let facts = &decision.facts;
-        if let Some(why) = self.unboundable(facts, &decision.policy.limits) {
+        if let Some(why) = unboundable(facts, &decision.policy.limits) {
             return Some(why);
         }
-        if self.replies.series_open && self.needs_wrap(facts) {
+        if self.series_open && self.needs_wrap(facts) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",
@@ -153,14 +202,21 @@ impl<G: Gate> Session<G> {
         }
         // Another session's statement with the same name cannot be closed while a statement is
         // metered.
-        (facts.names_statements() && !self.backend_is_own()).then_some((
+        (facts.names_statements() && !lease.backend_is_own()).then_some((
             "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
             "use the driver's prepared statements instead",
         ))
     }
+}
 
-    pub(crate) fn send_refused_query(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        self.note_unnamed_dropped();
+impl ProtocolState {
+    pub(crate) fn send_refused_query(
+        &mut self,
+        run: RunningStatement,
+        lease: &mut ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) {
+        lease.note_unnamed_dropped(&mut self.prepared);
         write::query(write::REFUSED_TEXT, cx.out.control());
         self.replies.push_query(run);
     }
