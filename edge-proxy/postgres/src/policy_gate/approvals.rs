@@ -13,8 +13,22 @@ use writ_sql::{DryRunObstacle, ImpactContext};
 use super::{PolicyGate, definitions_digest};
 use crate::approval_support::{ApprovalSupport, parse_row_counts};
 use crate::gate::PostgresDecision;
+use crate::policy_gate::StatementEvaluator;
 
 impl PolicyGate {
+    /// Returns the templates that this principal may use in this database now.
+    #[must_use]
+    pub fn templates(&self) -> Vec<Arc<ApprovedTemplate>> {
+        let is_usable = |it: &&Arc<ApprovedTemplate>| {
+            it.database == self.evaluator.state.database.name
+                && self.evaluator.now < it.usable_until
+                && it.terms.is_for(self.evaluator.authorization.actor())
+        };
+        self.current.approved_templates().iter().filter(is_usable).cloned().collect()
+    }
+}
+
+impl StatementEvaluator {
     fn analyze<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
         let (masks, sensitive) = (self.scope.masks.as_deref().ok()?, self.sensitive());
         let tag_of = |column: &ColumnRef| sensitive.tag(column).map(ToString::to_string);
@@ -37,31 +51,25 @@ impl PolicyGate {
         let is_named = |name: &String| text.contains(&name.to_lowercase()) || text.contains("u&");
         self.names.temp_relations.iter().any(is_named)
     }
-
-    /// Returns the templates that this principal may use in this database now.
-    #[must_use]
-    pub fn templates(&self) -> Vec<Arc<ApprovedTemplate>> {
-        let is_usable = |it: &&Arc<ApprovedTemplate>| {
-            it.database == self.state.database.name
-                && self.now < it.usable_until
-                && it.terms.is_for(self.authorization.actor())
-        };
-        self.current.approved_templates().iter().filter(is_usable).cloned().collect()
-    }
 }
 
 impl ApprovalSupport for PolicyGate {
     fn deployment(&self) -> Option<&writ_model::Delegation> {
-        self.authorization.deployment()
+        self.evaluator.authorization.deployment()
     }
 
     fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
-        let allowance = &self.deployment()?.deployment.as_ref()?.allowance;
+        let allowance = &self.evaluator.authorization.deployment()?.deployment.as_ref()?.allowance;
         let text = std::str::from_utf8(&decision.text)
             .ok()
             .filter(|_| decision.rules() == writ_policy::session::deployment::DROP_RULE)?;
-        let effects =
-            writ_sql::guarded_effects(text, self.catalog(), &self.sql_names, allowance).ok()?;
+        let effects = writ_sql::guarded_effects(
+            text,
+            self.evaluator.catalog(),
+            &self.evaluator.sql_names,
+            allowance,
+        )
+        .ok()?;
         Some(effects.destroyed).filter(|it| !it.0.is_empty())
     }
 
@@ -69,18 +77,19 @@ impl ApprovalSupport for PolicyGate {
         let texts = decisions
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
-        self.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
+        self.evaluator.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
     }
 
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
-        if self.may_name_temporary(decision) {
+        if self.evaluator.may_name_temporary(decision) {
             return Err(
                 "it may use a temporary table, which no other connection can see".to_owned()
             );
         }
         let text = String::from_utf8_lossy(&decision.text);
-        let scope =
-            self.analyze(|context| writ_sql::dry_run_scope(&text, &decision.facts, context));
+        let scope = self
+            .evaluator
+            .analyze(|context| writ_sql::dry_run_scope(&text, &decision.facts, context));
         let scope = scope.ok_or("the requester's masks are not known")??;
         if decision.guesses > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
@@ -94,13 +103,14 @@ impl ApprovalSupport for PolicyGate {
             ..StatementFacts::default()
         };
         let (subject, context) = (
-            self.state.inputs().subject(self.actor()),
-            self.authorization.request_context(self.now),
+            self.evaluator.state.inputs().subject(self.evaluator.authorization.actor()),
+            self.evaluator.authorization.request_context(self.evaluator.now),
         );
         match self
+            .evaluator
             .state
             .policies
-            .decide(&subject, &context, &query, &self.sensitive().used(&query))
+            .decide(&subject, &context, &query, &self.evaluator.sensitive().used(&query))
             .verdict
         {
             Verdict::Allow => Ok(scope.obstacles()),
@@ -109,17 +119,17 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
-        parse_row_counts(row, self.catalog())
+        parse_row_counts(row, self.evaluator.catalog())
     }
 
     fn matching_template(&self, decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>> {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let covers = |it: &Arc<ApprovedTemplate>| {
-            self.names.standard_conforming_strings
+            self.evaluator.names.standard_conforming_strings
                 && writ_sql::matches_template(&it.sql, text)
-                && it.terms.search_path == self.permanent_path()
-                && !self.may_name_temporary(decision)
-                && is_template_intact(it, self.catalog())
+                && it.terms.search_path == self.evaluator.permanent_path()
+                && !self.evaluator.may_name_temporary(decision)
+                && is_template_intact(it, self.evaluator.catalog())
         };
         self.templates().into_iter().find(covers)
     }
@@ -128,12 +138,12 @@ impl ApprovalSupport for PolicyGate {
         writ_sql::may_use_time(
             &String::from_utf8_lossy(&decision.text),
             &decision.facts,
-            self.catalog(),
+            self.evaluator.catalog(),
         )
     }
 
     fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
-        let catalog = self.catalog();
+        let catalog = self.evaluator.catalog();
         let is_called = |name: &String| {
             let (schema, name) = name.split_once('.').unwrap_or_default();
             let mut overloads =
@@ -151,9 +161,12 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn bind_template(&self, sql: &str, template: &mut Template) {
-        template.search_path = self.permanent_path();
-        template.definitions =
-            DigestList(vec![definitions_digest(sql, &template.search_path, self.catalog())]);
+        template.search_path = self.evaluator.permanent_path();
+        template.definitions = DigestList(vec![definitions_digest(
+            sql,
+            &template.search_path,
+            self.evaluator.catalog(),
+        )]);
     }
 }
 

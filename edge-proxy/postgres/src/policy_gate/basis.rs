@@ -16,8 +16,8 @@ use writ_sql::{CatalogDependencies, NameContext, named_relations, reached};
 
 use super::{PolicyGate, estimable};
 use crate::gate::{CatalogView, PostgresDecision};
-use crate::pre_approval;
-use crate::pre_approval::{ApprovedChange, DependencyAspect, DependencyDigests};
+use crate::policy_gate::StatementEvaluator;
+use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const LOCKED_AT_ONCE_MAX: usize = 100;
@@ -32,6 +32,23 @@ pub(super) struct BasisInputs<'a> {
 }
 
 impl PolicyGate {
+    /// See [`crate::Gate::approved_ahead`].
+    pub(super) fn approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
+        let all = self.current.approved_ahead();
+        if all.is_empty() {
+            return Vec::new();
+        }
+        let (database, mut all) = (&self.evaluator.state.database.name, Vec::clone(&all));
+        all.retain(|change| {
+            change.principal == self.evaluator.authorization.actor().principal.id
+                && change.database == *database
+                && change.usable_until > self.evaluator.now
+        });
+        all
+    }
+}
+
+impl StatementEvaluator {
     /// Returns the session's current decision inputs.
     pub(super) fn basis_now(&self) -> BasisInputs<'_> {
         BasisInputs {
@@ -79,21 +96,6 @@ impl PolicyGate {
         DependencyDigests { replaced: self.replaced_creations(decisions), ..digests }
     }
 
-    /// See [`crate::Gate::approved_ahead`].
-    pub(super) fn approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        let all = self.current.approved_ahead();
-        if all.is_empty() {
-            return Vec::new();
-        }
-        let (database, mut all) = (&self.state.database.name, Vec::clone(&all));
-        all.retain(|change| {
-            change.principal == self.actor().principal.id
-                && change.database == *database
-                && change.usable_until > self.now
-        });
-        all
-    }
-
     /// See [`crate::Gate::reads_masked`].
     pub(super) fn has_masks_in(&self, facts: &StatementFacts) -> bool {
         let Ok(masks) = &self.scope.masks else { return true };
@@ -123,7 +125,7 @@ impl PolicyGate {
             return Decision::clone(&decision.policy);
         }
         let context = self.authorization.request_context(self.now);
-        let subject = self.state.inputs().subject(self.actor());
+        let subject = self.state.inputs().subject(self.authorization.actor());
         let used = self.sensitive().used(&facts);
         self.state.policies.decide(&subject, &context, &facts, &used)
     }

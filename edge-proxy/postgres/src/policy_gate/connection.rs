@@ -12,6 +12,7 @@ use writ_sql::DefaultSearchPath;
 
 use super::{OwnSessionPredicate, PolicyGate};
 use crate::gate::{Gate, SessionNames};
+use crate::policy_gate::StatementEvaluator;
 
 /// Returns the denial for a database that was removed from the configuration.
 pub(super) fn database_gone() -> Denial {
@@ -36,20 +37,22 @@ impl PolicyGate {
     /// Returns the role that the session must start with, or `None` for the edge's login role.
     #[must_use]
     pub fn role(&self) -> Option<&str> {
-        self.authorization.role()
+        self.evaluator.authorization.role()
     }
 
     /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.
     pub fn set_own_sessions(&mut self, own_sessions: OwnSessionPredicate) {
-        self.connection.own_sessions = Some(own_sessions);
+        self.evaluator.connection.own_sessions = Some(own_sessions);
     }
 
     /// Sets the label that always prefixes `application_name` on this session's upstream
     /// connection.
     pub fn set_label(&mut self, label: Option<LabelText>) {
-        self.connection.label = label;
+        self.evaluator.connection.label = label;
     }
+}
 
+impl StatementEvaluator {
     /// Returns true if the SQL to send contains this session's label, so that its decision cannot
     /// be shared.
     pub(super) fn is_labelled(&self, facts: &StatementFacts) -> bool {

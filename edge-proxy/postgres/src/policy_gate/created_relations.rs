@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use writ_model::StatementFacts;
 
-use super::PolicyGate;
 use crate::gate::PostgresDecision;
+use crate::policy_gate::StatementEvaluator;
 
 /// The most relations that a session remembers. The oldest are forgotten.
 const REMEMBERED_MAX: usize = 1_000;
@@ -18,7 +18,7 @@ pub(super) struct CreatedName {
     after_oid: u32,
 }
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Returns the names that these statements created, but that refer to older relations now.
     pub(super) fn replaced_creations(&self, decisions: &[&PostgresDecision]) -> BTreeSet<String> {
         let Some(earlier) = &self.earlier else { return BTreeSet::new() };

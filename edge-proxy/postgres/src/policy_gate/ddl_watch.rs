@@ -5,13 +5,13 @@ use writ_model::catalog::FIRST_USER_OID;
 
 use super::PolicyGate;
 use crate::gate::{CatalogFreshness, DdlWatch};
-use crate::wire::frame;
-use crate::wire::frame::DescribedColumn;
+use crate::policy_gate::StatementEvaluator;
+use crate::wire::frame::{self, DescribedColumn};
 
 impl DdlWatch for PolicyGate {
     fn definitions(&self, own: bool) -> CatalogFreshness {
         match self.current.definitions(own) {
-            CatalogFreshness::Known if !self.current.is_newest(&self.state) => {
+            CatalogFreshness::Known if !self.current.is_newest(&self.evaluator.state) => {
                 CatalogFreshness::Replaced
             }
             known => known,
@@ -19,7 +19,7 @@ impl DdlWatch for PolicyGate {
     }
 
     fn is_outdated(&self) -> bool {
-        self.stale.is_unread()
+        self.evaluator.stale.is_unread()
     }
 
     fn look_takes(&self) -> DurationMs {
@@ -27,17 +27,17 @@ impl DdlWatch for PolicyGate {
     }
 
     fn hides_values(&self) -> bool {
-        self.hides_data()
+        self.evaluator.hides_data()
     }
 
     fn hides_described(&self, description: &[u8]) -> bool {
         // A malformed description could refer to any column.
         frame::row_description(description)
-            .is_none_or(|columns| columns.iter().any(|column| self.hides_column(column)))
+            .is_none_or(|columns| columns.iter().any(|column| self.evaluator.hides_column(column)))
     }
 }
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Returns true if a result column comes directly from a masked or unknown column.
     fn hides_column(&self, described: &DescribedColumn) -> bool {
         let DescribedColumn { table, column, .. } = *described;

@@ -21,13 +21,17 @@ pub struct VisibleColumn<'a> {
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
     pub fn collect_columns(&mut self, used: Arc<crate::deployment_report::UsedColumns>) {
-        self.earlier.get_or_insert_default().used = Some(used);
+        self.evaluator.earlier.get_or_insert_default().used = Some(used);
     }
 
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.
     #[must_use]
     pub fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
-        let masks = writ_sql::masks_of(self.catalog(), self.scope.masks.as_ref().ok()?, relation);
+        let masks = writ_sql::masks_of(
+            self.evaluator.catalog(),
+            self.evaluator.scope.masks.as_ref().ok()?,
+            relation,
+        );
         let (schema, name) = (relation.schema.clone(), relation.name.clone());
         let table = RelationUse {
             oid: relation.oid,
@@ -36,17 +40,18 @@ impl PolicyGate {
             columns: [].into(),
             through_view: false,
         };
-        let context = self.authorization.request_context(self.now);
-        let subject = self.state.inputs().subject(self.actor());
+        let context = self.evaluator.authorization.request_context(self.evaluator.now);
+        let subject = self.evaluator.state.inputs().subject(self.evaluator.authorization.actor());
         let may_read = |columns: &[Column]| {
             let facts = StatementFacts::select(RelationUse {
                 columns: columns.iter().map(|it| it.name.clone()).collect(),
                 ..table.clone()
             });
             !matches!(
-                self.state
+                self.evaluator
+                    .state
                     .policies
-                    .decide(&subject, &context, &facts, &self.sensitive().used(&facts))
+                    .decide(&subject, &context, &facts, &self.evaluator.sensitive().used(&facts))
                     .verdict,
                 Verdict::Deny(_)
             )
@@ -55,7 +60,11 @@ impl PolicyGate {
             let (schema, relation) = (relation.schema.clone(), relation.name.clone());
             let place = ColumnRef { schema, relation, column: column.name.clone() };
             let masked = masks.get(&column.name).map(|mask| mask.tag.clone());
-            VisibleColumn { column, masked, is_untrusted: self.sensitive().is_untrusted(&place) }
+            VisibleColumn {
+                column,
+                masked,
+                is_untrusted: self.evaluator.sensitive().is_untrusted(&place),
+            }
         };
         let has_all = may_read(&relation.columns);
         let readable =

@@ -13,12 +13,13 @@ use writ_policy::RequestContext;
 use writ_sql::{ShapeTemplate, StatementHints};
 
 use super::role_calls::RoleCall;
-use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
+use super::{catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::PostgresDecision;
+use crate::policy_gate::StatementEvaluator;
 use crate::secrets;
 use crate::stop_session::StopRequest;
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
     pub(super) fn decide(
         &self,

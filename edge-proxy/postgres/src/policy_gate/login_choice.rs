@@ -11,8 +11,8 @@ use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
 
 use super::PolicyGate;
 use super::state::ScopeKey;
-use crate::approval_support::ApprovalSupport;
 use crate::gate::SessionNames;
+use crate::policy_gate::StatementEvaluator;
 
 /// The rule in the refusal of a statement that the session's role cannot run correctly.
 const ROLE_RULE: &str = "database-role";
@@ -23,15 +23,17 @@ impl PolicyGate {
     /// Returns the login that the session connects with.
     #[must_use]
     pub fn login(&self) -> LoginKind {
-        self.login
+        self.evaluator.login
     }
+}
 
+impl StatementEvaluator {
     /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
     pub(super) fn needed_login(&self) -> LoginKind {
         let database = &self.state.database;
         let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
         if !(is_restricted || database.writer.is_some())
-            || self.deployment().is_some()
+            || self.authorization.deployment().is_some()
             || self.sees_sensitive_values()
         {
             LoginKind::Main

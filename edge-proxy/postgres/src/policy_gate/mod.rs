@@ -52,7 +52,6 @@ use writ_model::{
 };
 use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
 
-use crate::approval_support::ApprovalSupport;
 use crate::gate::{
     CatalogView, Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
@@ -91,31 +90,36 @@ struct EarlierStatements {
     tags_when_forwarded: usize,
 }
 
-/// Decides one session's statements by policy.
-pub struct PolicyGate {
-    current: Arc<dyn DatabaseStateSource>,
+/// The inputs under which a session decides its statements. The gate keeps them current.
+struct StatementEvaluator {
+    /// See [`ScopeKey::chain`].
+    chain: Arc<BasisDigest>,
+    /// The cache period, for rules that depend on time.
+    period: i64,
     state: Arc<DatabaseState>,
     authorization: Authorization,
     names: Arc<SessionNames>,
     sql_names: NameContext,
-    /// See [`ScopeKey::chain`].
-    chain: Arc<BasisDigest>,
     /// The login that the session connected with.
     login: LoginKind,
-    /// The cache period, for rules that depend on time.
-    period: i64,
     /// The time of the last refresh.
     now: Timestamp,
     scope: Arc<DecisionScope>,
     own: Option<SessionLocalCatalog>,
     stale: StaleInputs,
-    changes: refresh::InputChanges,
     /// Most sessions never need it.
     earlier: Option<Box<EarlierStatements>>,
     detect: Option<Arc<dyn ValueDetector>>,
+    connection: ConnectionDetails,
+}
+
+/// Decides one session's statements by policy.
+pub struct PolicyGate {
+    evaluator: StatementEvaluator,
+    current: Arc<dyn DatabaseStateSource>,
+    changes: refresh::InputChanges,
     /// The shape of the statement being decided.
     shape: StatementShape,
-    connection: ConnectionDetails,
     /// The search path that the role's sessions begin with.
     default_path: Arc<DefaultSearchPath>,
 }
@@ -133,27 +137,29 @@ impl PolicyGate {
         let detect = current.detect();
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
-            chain: Arc::new(basis::of_chain(authorization.actor())),
-            login: LoginKind::Main,
-            period: period(&state, now),
             current,
-            state,
-            authorization,
-            names: Arc::default(),
-            sql_names: NameContext::default(),
-            now,
-            scope,
-            own: None,
-            stale: StaleInputs::default(),
             changes: refresh::InputChanges::default(),
-            earlier: None,
-            detect,
             shape: StatementShape::default(),
-            connection: ConnectionDetails::default(),
             default_path: Arc::default(),
+            evaluator: StatementEvaluator {
+                chain: Arc::new(basis::of_chain(authorization.actor())),
+                period: period(&state, now),
+                login: LoginKind::Main,
+                state,
+                authorization,
+                names: Arc::default(),
+                sql_names: NameContext::default(),
+                now,
+                scope,
+                own: None,
+                stale: StaleInputs::default(),
+                earlier: None,
+                detect,
+                connection: ConnectionDetails::default(),
+            },
         };
-        gate.stale = gate.staleness(now);
-        gate.login = gate.needed_login();
+        gate.evaluator.stale = gate.staleness(now);
+        gate.evaluator.login = gate.evaluator.needed_login();
         gate.set_names(names);
         gate.rescope(now);
         Ok(gate)
@@ -162,40 +168,39 @@ impl PolicyGate {
     /// Returns the principal and its delegation chain.
     #[must_use]
     pub fn actor(&self) -> &Actor {
-        self.authorization.actor()
+        self.evaluator.authorization.actor()
     }
 
     /// Returns true if the session is read-only. The caller must set this on the server at startup.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.authorization.is_read_only()
+        self.evaluator.authorization.is_read_only()
+    }
+
+    /// Returns the catalog that this session's names are resolved in.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        self.evaluator.catalog()
     }
 
     /// The state in use.
     #[must_use]
     pub fn state(&self) -> &Arc<DatabaseState> {
-        &self.state
-    }
-
-    fn scope_key(&self) -> ScopeKey {
-        ScopeKey {
-            client: self.authorization.client().clone(),
-            chain: Arc::clone(&self.chain),
-            names: Arc::clone(&self.names),
-            read_only: self.is_read_only(),
-            login: self.login,
-            period: self.period,
-        }
+        &self.evaluator.state
     }
 
     fn rescope(&mut self, now: Timestamp) {
         self.changes.stamp += 1;
-        self.scope = match &self.own {
-            None => self.state.scope(self.scope_key(), &self.authorization, now),
+        self.evaluator.scope = match &self.evaluator.own {
+            None => self.evaluator.state.scope(
+                self.evaluator.scope_key(),
+                &self.evaluator.authorization,
+                now,
+            ),
             Some(own) => {
-                let masks = self.state.masks(
-                    self.login,
-                    &self.authorization,
+                let masks = self.evaluator.state.masks(
+                    self.evaluator.login,
+                    &self.evaluator.authorization,
                     now,
                     own.sensitive.list(),
                     &own.catalog,
@@ -203,49 +208,70 @@ impl PolicyGate {
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
-        if self.stale.is_behind() {
+        if self.evaluator.stale.is_behind() {
             // E5: decisions made while stale must not share a cache with fresh ones.
-            self.scope = DecisionScope::unshared(self.scope.masks.clone());
+            self.evaluator.scope = DecisionScope::unshared(self.evaluator.scope.masks.clone());
         }
-    }
-
-    /// Returns the catalog that this session's names are resolved in.
-    #[must_use]
-    pub fn catalog(&self) -> &Catalog {
-        self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
-    }
-
-    fn sensitive(&self) -> &SensitiveColumns {
-        self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
 
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
     fn rule_shared(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        if self.rows_undone(text).is_some() {
-            return Arc::new(self.decide(text, None, now));
+        if self.evaluator.rows_undone(text).is_some() {
+            return Arc::new(self.evaluator.decide(text, None, now));
         }
-        if let Some(decision) = self.scope.known(text) {
+        if let Some(decision) = self.evaluator.scope.known(text) {
             return decision;
         }
         let has_shape = self.shape.take(text);
-        if has_shape && let Some(decision) = self.scope.of_shape(&self.shape, text) {
+        if has_shape && let Some(decision) = self.evaluator.scope.of_shape(&self.shape, text) {
             return decision;
         }
-        let decision = Arc::new(self.decide(text, None, now));
+        let decision = Arc::new(self.evaluator.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
         // session depends on whether it exists. A copy of the catalog is too large to keep.
         let is_momentary = !decision.facts.defined.moves.is_empty() || decision.stops.is_some();
-        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&decision.facts) {
+        if is_momentary
+            || text == CATALOG_CALL.as_bytes()
+            || self.evaluator.is_labelled(&decision.facts)
+        {
             return decision;
         }
-        self.scope.remember(&decision);
+        self.evaluator.scope.remember(&decision);
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape.
-        if has_shape && decision.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
-            self.scope.note_shape(&self.shape, &decision, || self.template(&decision, now));
+        if has_shape
+            && decision.facts.opaque.is_empty()
+            && !self.evaluator.state.policies.wants_estimates()
+        {
+            self.evaluator
+                .scope
+                .note_shape(&self.shape, &decision, || self.evaluator.template(&decision, now));
         }
         decision
+    }
+}
+
+impl StatementEvaluator {
+    fn scope_key(&self) -> ScopeKey {
+        ScopeKey {
+            client: self.authorization.client().clone(),
+            chain: Arc::clone(&self.chain),
+            names: Arc::clone(&self.names),
+            read_only: self.authorization.is_read_only(),
+            login: self.login,
+            period: self.period,
+        }
+    }
+
+    /// Returns the catalog that this session's names are resolved in.
+    #[must_use]
+    fn catalog(&self) -> &Catalog {
+        self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
+    }
+
+    fn sensitive(&self) -> &SensitiveColumns {
+        self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
 
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
@@ -286,14 +312,14 @@ impl Gate for PolicyGate {
         hints: StatementHints,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        self.sql_names.hints = hints;
-        let mut decision = self.decide(text, None, now);
-        decision.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
+        self.evaluator.sql_names.hints = hints;
+        let mut decision = self.evaluator.decide(text, None, now);
+        decision.parameters = std::mem::take(&mut self.evaluator.sql_names.hints).parameters;
         Arc::new(decision)
     }
 
     fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest {
-        self.basis_now().digest(&decision.text, executes, &decision.facts)
+        self.evaluator.basis_now().digest(&decision.text, executes, &decision.facts)
     }
 
     fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
@@ -301,11 +327,11 @@ impl Gate for PolicyGate {
     }
 
     fn footing(&self, decisions: &[&PostgresDecision], seen: CatalogView) -> DependencyDigests {
-        self.footing_of(decisions, seen)
+        self.evaluator.footing_of(decisions, seen)
     }
 
     fn reads_masked(&self, facts: &StatementFacts) -> bool {
-        self.has_masks_in(facts)
+        self.evaluator.has_masks_in(facts)
     }
 
     fn asking(
@@ -319,7 +345,7 @@ impl Gate for PolicyGate {
             ..StatementFacts::default()
         };
         Arc::new(
-            self.plain_decision(
+            self.evaluator.plain_decision(
                 &decision.text,
                 DecisionOutcome::new(facts, policy, decision.sqlstate),
             ),
@@ -327,11 +353,11 @@ impl Gate for PolicyGate {
     }
 
     fn once_defined(&self, decision: &PostgresDecision) -> Decision {
-        self.decision_of_known(decision)
+        self.evaluator.decision_of_known(decision)
     }
 
     fn locks(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
-        Some(self.basis_now().locks(decision))
+        Some(self.evaluator.basis_now().locks(decision))
     }
 
     fn rule_execute(
@@ -352,7 +378,7 @@ impl Gate for PolicyGate {
         }
         // The prepared statements were decided with row estimates. Use the largest.
         let expected = prepared.iter().flatten().filter_map(|decision| decision.expected?).max();
-        let mut decision = self.rule_on_facts(outer, facts, expected.map(Some), now);
+        let mut decision = self.evaluator.rule_on_facts(outer, facts, expected.map(Some), now);
         decision.qualified.clone_from(&outer.qualified);
         execute_prepared::tell_as(&mut decision, prepared);
         execute_prepared::record_as(&mut decision, prepared);
@@ -360,21 +386,24 @@ impl Gate for PolicyGate {
     }
 
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
-        writ_sql::function_call_text(self.catalog(), oid, arguments)
+        writ_sql::function_call_text(self.evaluator.catalog(), oid, arguments)
     }
 
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
-        let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
+        let decision =
+            writ_decision::refusal("protocol", denial, self.evaluator.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
-        Arc::new(self.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)))
+        Arc::new(
+            self.evaluator.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)),
+        )
     }
 
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {
-        match &self.scope.masks {
+        match &self.evaluator.scope.masks {
             Ok(masks) => {
-                writ_sql::rows_are_masked(self.catalog(), masks, schema, relation)
-                    || self.forbids_whole_row(schema, relation, masks)
+                writ_sql::rows_are_masked(self.evaluator.catalog(), masks, schema, relation)
+                    || self.evaluator.forbids_whole_row(schema, relation, masks)
             }
             Err(_) => true,
         }
@@ -386,8 +415,8 @@ impl Gate for PolicyGate {
         names: &Arc<SessionNames>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let (here, stamp) = (Arc::clone(&self.names), self.changes.stamp);
-        let is_on_main_login = self.connection.is_on_main_login;
+        let (here, stamp) = (Arc::clone(&self.evaluator.names), self.changes.stamp);
+        let is_on_main_login = self.evaluator.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
         let decision = match (before.parameters.clone(), before.expected) {
             (parameters @ ParameterValues::Bound(_), _) => {
@@ -399,24 +428,30 @@ impl Gate for PolicyGate {
         };
         let decision = crate::omitted_masks::with_values(self, decision, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
-        (self.changes.stamp, self.connection.is_on_main_login) = (stamp, is_on_main_login);
+        (self.changes.stamp, self.evaluator.connection.is_on_main_login) =
+            (stamp, is_on_main_login);
         decision
     }
 
     fn code_may_run(&self, facts: &StatementFacts) -> bool {
-        let masks = self.scope.masks.as_ref();
+        let masks = self.evaluator.scope.masks.as_ref();
         masks.is_ok_and(|masks| {
-            writ_sql::code_may_run(facts, self.catalog(), &self.sql_names, masks)
+            writ_sql::code_may_run(
+                facts,
+                self.evaluator.catalog(),
+                &self.evaluator.sql_names,
+                masks,
+            )
         })
     }
 
     fn names(&self) -> &Arc<SessionNames> {
-        &self.names
+        &self.evaluator.names
     }
 
     fn set_names(&mut self, mut names: SessionNames) {
-        self.keep_own_role(&mut names);
-        self.sql_names = NameContext {
+        self.evaluator.keep_own_role(&mut names);
+        self.evaluator.sql_names = NameContext {
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),
@@ -426,15 +461,15 @@ impl Gate for PolicyGate {
             default_path: Arc::clone(&self.default_path),
             hints: StatementHints::default(),
         };
-        if names != *self.names {
-            self.names = Arc::new(names);
-            self.rescope(self.now);
+        if names != *self.evaluator.names {
+            self.evaluator.names = Arc::new(names);
+            self.rescope(self.evaluator.now);
         }
     }
 
     fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
         decision.expected.is_none()
-            && self.state.policies.wants_estimates()
+            && self.evaluator.state.policies.wants_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
             && estimable(&decision.facts)
     }
@@ -445,98 +480,111 @@ impl Gate for PolicyGate {
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let decision = Arc::new(self.decide(text, Some(rows), now));
-        if !self.is_labelled(&decision.facts) && self.rows_undone(text).is_none() {
-            self.scope.remember_text(&decision);
+        let decision = Arc::new(self.evaluator.decide(text, Some(rows), now));
+        if !self.evaluator.is_labelled(&decision.facts)
+            && self.evaluator.rows_undone(text).is_none()
+        {
+            self.evaluator.scope.remember_text(&decision);
         }
         decision
     }
 
     fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
-        self.earlier.get_or_insert_default().undone.note(text, rows);
+        self.evaluator.earlier.get_or_insert_default().undone.note(text, rows);
         let waits = matches!(self.rule(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
             self.changes.stamp += 1;
         } else {
-            self.earlier.get_or_insert_default().undone.forget(text);
+            self.evaluator.earlier.get_or_insert_default().undone.forget(text);
         }
         waits
     }
 
     fn detect(&self) -> Option<&dyn ValueDetector> {
-        self.detect.as_deref()
+        self.evaluator.detect.as_deref()
     }
 
     fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
-        self.scope.hidden_in_messages.get_or_init(|| self.hides_in_messages()).clone()
+        self.evaluator
+            .scope
+            .hidden_in_messages
+            .get_or_init(|| self.evaluator.hides_in_messages())
+            .clone()
     }
 
     fn columns_taken(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
-        self.columns_of(facts)
+        self.evaluator.columns_of(facts)
     }
 
     fn is_narrower(&self, taken: &RetainedColumn) -> bool {
-        self.hides_more(taken)
+        self.evaluator.hides_more(taken)
     }
 
     fn counts_usage(&self) -> bool {
-        self.state.policies.counts_usage() || self.authorization.client().person().is_some()
+        self.evaluator.state.policies.counts_usage()
+            || self.evaluator.authorization.client().person().is_some()
     }
 
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
         if !facts.defined.creates.is_empty() {
-            self.note_created(facts);
+            self.evaluator.note_created(facts);
         }
-        if let Some(delegated) = &self.authorization.client().delegated {
-            let earlier = self.earlier.get_or_insert_default();
+        if let Some(delegated) = &self.evaluator.authorization.client().delegated {
+            let earlier = self.evaluator.earlier.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             earlier.used.iter().for_each(|it| it.note(&decision.text, facts));
-            if let (None, Ok(masks)) = (self.deployment(), &self.scope.masks) {
-                let tags = writ_decision::tags_read(facts, self.sensitive(), masks);
-                self.authorization.accounts().remember_tags(&tags, now);
+            if let (None, Ok(masks)) =
+                (self.evaluator.authorization.deployment(), &self.evaluator.scope.masks)
+            {
+                let tags = writ_decision::tags_read(facts, self.evaluator.sensitive(), masks);
+                self.evaluator.authorization.accounts().remember_tags(&tags, now);
             }
         }
     }
 
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
-        if self.sensitive().has_untrusted(relation) {
-            self.authorization.accounts().remember_tags(&UNTRUSTED_TEXT.parse().ok(), now);
+        if self.evaluator.sensitive().has_untrusted(relation) {
+            self.evaluator
+                .authorization
+                .accounts()
+                .remember_tags(&UNTRUSTED_TEXT.parse().ok(), now);
         }
     }
 
     fn has_read_more(&self, now: Timestamp) -> bool {
-        self.authorization.accounts().tags_read(now).len()
-            > self.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
+        self.evaluator.authorization.accounts().tags_read(now).len()
+            > self.evaluator.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
     }
 
     fn budgets(&self) -> &impl Budgets {
-        self.authorization.accounts()
+        self.evaluator.authorization.accounts()
     }
 
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
-        let domains = &self.catalog().behind().domains;
+        let domains = &self.evaluator.catalog().behind().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
         types
             .filter_map(of)
             .next()
-            .filter(|_| self.deployment().is_none())
+            .filter(|_| self.evaluator.authorization.deployment().is_none())
             .map(|domain| domain.name.clone())
     }
 
     fn own_catalog_has_more(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.has_more)
+        self.evaluator.own.as_ref().is_some_and(|own| own.has_more)
     }
 
     fn own_catalog_is_outdated(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.is_outdated(&self.state))
+        self.evaluator.own.as_ref().is_some_and(|own| own.is_outdated(&self.evaluator.state))
     }
 
     fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
-        self.own = read.map(|read| SessionLocalCatalog::read(read, &self.state)).transpose()?;
-        self.rescope(self.now);
+        self.evaluator.own =
+            read.map(|read| SessionLocalCatalog::read(read, &self.evaluator.state)).transpose()?;
+        self.rescope(self.evaluator.now);
         Ok(())
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use writ_model::ColumnRef;
 
-use super::PolicyGate;
 use crate::message_redaction::RedactionRules;
+use crate::policy_gate::StatementEvaluator;
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Returns the redaction rules, or `None` if no data is masked for the principal.
     pub(super) fn hides_in_messages(&self) -> Option<Arc<RedactionRules>> {
         let Ok(masks) = &self.scope.masks else {

@@ -3,10 +3,10 @@
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnRef, Relation, StatementFacts};
 
-use super::PolicyGate;
 use crate::gate::RetainedColumn;
+use crate::policy_gate::StatementEvaluator;
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Returns the columns that a statement with these facts reads, with their current masking.
     pub(super) fn columns_of(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
         let mut taken = Vec::new();
@@ -46,7 +46,7 @@ impl PolicyGate {
     /// Returns true if any user column is masked in this session, or if the masks cannot be
     /// evaluated.
     #[must_use]
-    pub fn hides_data(&self) -> bool {
+    pub(super) fn hides_data(&self) -> bool {
         self.scope.masks.as_ref().map_or(true, |masks| masks.hides_data())
     }
 }

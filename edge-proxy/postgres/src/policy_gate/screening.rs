@@ -7,11 +7,11 @@ use std::sync::Arc;
 use writ_model::{ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
 use writ_policy::ColumnSensitivity;
 
-use super::PolicyGate;
 use super::sensitivity::is_screened;
+use crate::policy_gate::StatementEvaluator;
 use crate::screen::{ScreeningRules, ValueDetector};
 
-impl PolicyGate {
+impl StatementEvaluator {
     /// Returns the screening for the results of a statement with these facts, if any is needed.
     pub(super) fn screen(&self, facts: &StatementFacts, now: Timestamp) -> Option<ScreeningRules> {
         let detect = self.detect.as_deref()?;
@@ -51,7 +51,7 @@ impl PolicyGate {
         now: Timestamp,
     ) -> BTreeSet<usize> {
         let ask = || {
-            let subject = self.state.inputs().subject(self.actor());
+            let subject = self.state.inputs().subject(self.authorization.actor());
             let context = self.authorization.request_context(now);
             let masked = |tag: &writ_model::Tag| {
                 let all: Vec<ColumnSensitivity> = columns
@@ -75,25 +75,27 @@ impl PolicyGate {
 
 /// Returns the columns that a statement updates and that are screened for the principal.
 pub(super) fn replaced_columns(
-    gate: &PolicyGate,
+    evaluator: &StatementEvaluator,
     facts: &StatementFacts,
     now: Timestamp,
 ) -> Option<Arc<Vec<ColumnRef>>> {
     let updates =
         [StatementKind::Update, StatementKind::Merge].iter().any(|kind| facts.kinds.contains(kind));
-    let detect = gate.detect.as_deref().filter(|_| updates || facts.rows.upserts)?;
+    let detect = evaluator.detect.as_deref().filter(|_| updates || facts.rows.upserts)?;
     let mut columns = Vec::new();
     for write in &facts.writes {
-        let Some(relation) = gate.catalog().relation(&write.schema, &write.name) else { continue };
+        let Some(relation) = evaluator.catalog().relation(&write.schema, &write.name) else {
+            continue;
+        };
         let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
-        let screened = written.filter(|it| is_screened(relation, it, &gate.state.known));
+        let screened = written.filter(|it| is_screened(relation, it, &evaluator.state.known));
         columns.extend(
             screened
                 .map(|it| column_ref(relation, &it.name))
-                .filter(|it| gate.sensitive().tag(it).is_none()),
+                .filter(|it| evaluator.sensitive().tag(it).is_none()),
         );
     }
-    (!columns.is_empty() && !gate.hidden(&columns, detect, now).is_empty())
+    (!columns.is_empty() && !evaluator.hidden(&columns, detect, now).is_empty())
         .then(|| Arc::new(columns))
 }
 

@@ -7,6 +7,7 @@ use writ_model::{Decision, Denial, DurationMs, StatementFacts, StatementKind as 
 
 use super::PolicyGate;
 use crate::gate::CatalogFreshness;
+use crate::policy_gate::StatementEvaluator;
 
 /// The rule id for refusals due to a stale catalog.
 const CATALOG: &str = "stale-catalog";
@@ -60,11 +61,13 @@ impl PolicyGate {
     /// Returns the inputs that are stale at `now`.
     pub(super) fn staleness(&self, now: Timestamp) -> StaleInputs {
         let configuration =
-            self.state.inputs().stale_action(|| now.since(self.current.last_heard(now)));
+            self.evaluator.state.inputs().stale_action(|| now.since(self.current.last_heard(now)));
         let catalog = now.since(self.current.catalog_as_of()) > CATALOG_AGE_MAX;
         StaleInputs { configuration, catalog, unread: false }
     }
+}
 
+impl StatementEvaluator {
     /// Returns a refusal if the statement may not be decided on stale inputs.
     pub(super) fn stale_decision(&self, facts: &StatementFacts) -> Option<Decision> {
         if let Some(refusal) =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::approval_support::ApprovalSupport;
 use writ_edge_postgres::catalog::{NAMES_QUERY, parse_names};
+use writ_edge_postgres::gate::DdlWatch;
 use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
 use writ_model::PrincipalId;
@@ -34,13 +35,13 @@ pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, 
     }
     if gate.login() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
-        let without_key = MaskKey::planner_parameters(gate.hides_data());
+        let without_key = MaskKey::planner_parameters(gate.hides_values());
         let login =
             format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
         return without_key.chain([(LOGIN.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
-    mask_key.parameters(gate.hides_data()).chain(role).collect()
+    mask_key.parameters(gate.hides_values()).chain(role).collect()
 }
 
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the
