@@ -148,7 +148,8 @@ pub fn readable_columns(
     let is_closed = || {
         let names = NameContext::default();
         let walk = Analyzer::new(catalog.into(), &names, None);
-        walk.view_reaches(relation, masks) && walk.closed_store(relation, masks)
+        walk.resolver.view_reaches(relation, masks, &walk.code)
+            && walk.resolver.closed_store(relation, masks, &walk.code)
     };
     if relation.definition.is_some()
         && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
@@ -230,24 +231,30 @@ fn facts_of(
     let mut tree = syntax_tree::parse::parse(text)?;
     let changes = RelationChangeList::default();
     let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
-    let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.facts);
+    let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.collector.facts);
     let destroys_existing = walk_all(&mut walk, &mut tree);
-    ddl::new_relations::conclude(&mut walk, destroys_existing);
-    ddl::temporary_relations::correct_schemas(&mut walk);
-    let rebound = routines::named_relations::code_that_names(catalog, &walk.made.changed_names);
-    walk.facts.defined.code.extend(rebound);
-    let qualified = std::mem::take(&mut walk.qualified).places(text, &tree);
-    let qualified = qualified.map_err(|reason| walk.opaque(reason)).unwrap_or_default();
-    routines::skipped_calls::refuse(&mut walk, tree);
+    ddl::new_relations::conclude(
+        &walk.script,
+        destroys_existing,
+        &walk.resolver,
+        &mut walk.collector,
+    );
+    ddl::temporary_relations::correct_schemas(&walk.script, &mut walk.collector);
+    let rebound =
+        routines::named_relations::code_that_names(catalog, &walk.script.made.changed_names);
+    walk.collector.facts.defined.code.extend(rebound);
+    let qualified = std::mem::take(&mut walk.resolver.qualified).places(text, &tree);
+    let qualified = qualified.map_err(|reason| walk.collector.opaque(reason)).unwrap_or_default();
+    routines::skipped_calls::refuse(&walk.code, tree, &mut walk.collector);
     let more = AnalysisExtras {
-        defines_for_itself: walk.has_defined(),
-        asks_settings: walk.asks_settings,
-        code_reads: std::mem::take(&mut walk.code_reads),
-        offered: std::mem::take(&mut walk.offered),
+        defines_for_itself: walk.script.has_defined(&walk.resolver),
+        asks_settings: walk.collector.asks_settings,
+        code_reads: std::mem::take(&mut walk.code.code_reads),
+        offered: std::mem::take(&mut walk.collector.offered),
         qualified,
     };
-    walk.facts.uncounted_changes |= walk.changes.seen() > counted;
-    Ok((!walk.too_deep).then(|| (walk.into_facts(), more)))
+    walk.collector.facts.uncounted_changes |= walk.collector.changes.seen() > counted;
+    Ok((!walk.resolver.too_deep).then(|| (walk.into_facts(), more)))
 }
 
 /// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
@@ -256,28 +263,30 @@ fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
     let mut destroys_existing = false;
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
-        walk.facts.statements = walk.facts.statements.saturating_add(1);
+        walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
         let keeps_code = statement.node.as_ref().is_some_and(Analyzer::keeps_code);
         let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::keeps_relations);
-        let (is_on_new, before) =
-            (ddl::new_relations::are_targets(walk, statement), walk.changes.alterations);
+        let (is_on_new, before) = (
+            ddl::new_relations::are_targets(&walk.script, statement, &walk.resolver),
+            walk.collector.changes.alterations,
+        );
         walk.statement(statement);
-        destroys_existing |= !is_on_new && walk.changes.alterations > before;
-        walk.code_changed |= !keeps_code;
-        walk.temporary_gone |= !keeps_relations;
-        let ran_code = std::mem::take(&mut walk.ran_code);
-        if std::mem::take(&mut walk.names_changing) {
+        destroys_existing |= !is_on_new && walk.collector.changes.alterations > before;
+        walk.script.code_changed |= !keeps_code;
+        walk.script.temporary_gone |= !keeps_relations;
+        let ran_code = std::mem::take(&mut walk.code.ran_code);
+        if std::mem::take(&mut walk.script.names_changing) {
             if ran_code {
                 let why = "a statement that changes name resolution also calls user-defined code";
-                walk.opaque(OpaqueReason::Session(why.to_owned()));
+                walk.collector.opaque(OpaqueReason::Session(why.to_owned()));
             }
-            walk.names_changed = true;
-            walk.bodies.forget();
+            walk.script.names_changed = true;
+            walk.code.bodies.forget();
         }
     }
-    walk.settle();
-    if walk.facts.statements == 0 {
-        walk.facts.kinds.insert(StatementKind::Empty);
+    walk.implicit().settle();
+    if walk.collector.facts.statements == 0 {
+        walk.collector.facts.kinds.insert(StatementKind::Empty);
     }
     destroys_existing
 }
@@ -484,34 +493,35 @@ impl Analysis {
             let changes = RelationChangeList::default();
             let mut walk =
                 Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
-            walk.known_reads = Some(&self.facts.reads);
+            walk.rewriter.known_reads = Some(&self.facts.reads);
             walk_all(&mut walk, &mut tree);
-            if walk.too_deep {
+            if walk.resolver.too_deep {
                 return Ok(None);
             }
             // Policy saw only the original facts, so the rewrite must add no opaque part.
-            let added = walk.facts.opaque.difference(&self.facts.opaque).next();
-            if let Some(reason) = walk.refusal.as_ref().or(added) {
+            let added = walk.collector.facts.opaque.difference(&self.facts.opaque).next();
+            if let Some(reason) = walk.rewriter.refusal.as_ref().or(added) {
                 return Err(reason.clone());
             }
-            if !walk.defined_over.is_empty() {
+            if !walk.collector.defined_over.is_empty() {
                 if self.facts.statements > 1 {
                     return Err(OpaqueReason::Rewrite(DEFINITION_NOT_ALONE.to_owned()));
                 }
-                let defined_over = std::mem::take(&mut walk.defined_over);
+                let defined_over = std::mem::take(&mut walk.collector.defined_over);
                 return Ok(Some(RewriteOutcome { defined_over, ..RewriteOutcome::default() }));
             }
-            if !expects && !tells && !walk.is_changed {
+            if !expects && !tells && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
             }
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
             let lost_costs = side_channels::quiet(&mut tree, tells, expects);
-            let written_back = std::mem::take(&mut walk.kept);
+            let written_back = std::mem::take(&mut walk.rewriter.kept);
             let is_precaution =
                 !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
-            let spliced = sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree);
+            let spliced =
+                sql_text::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite =
                 Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
             let outcome = RewriteOutcome { rewrite, written_back, ..RewriteOutcome::default() };

@@ -6,7 +6,7 @@ use pb::AlterTableType as T;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, DdlAnalyzer};
 use crate::ddl::catalog_changes::constraint_columns;
 use crate::ddl::ddl_over_masked::DataRetention;
 use crate::resolve::scope::{RangeEntry, RangeSource};
@@ -53,15 +53,16 @@ fn cascades(command: &Node) -> bool {
     }
 }
 
-impl Analyzer<'_> {
+impl DdlAnalyzer<'_, '_> {
     pub(crate) fn alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
-        self.kind(Kind::Alter);
-        if self.is_index(alter.objtype(), alter.relation.as_ref()) {
-            return self.definitions_grow();
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.kind(Kind::Alter, clause);
+        if script.is_index(alter.objtype(), alter.relation.as_ref(), resolver, collector) {
+            return collector.definitions_grow(clause);
         }
         if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(cascades) {
             let why = "ALTER TYPE … CASCADE changes tables that it does not name";
-            self.opaque(OpaqueReason::DynamicSql(why.to_owned()));
+            collector.opaque(OpaqueReason::DynamicSql(why.to_owned()));
         }
         let relation = alter.relation.clone();
         let found = self.altered(relation.as_ref(), false);
@@ -85,10 +86,10 @@ impl Analyzer<'_> {
                 }
                 _ => DataRetention::Rows,
             };
-            self.keeping(keeping, |walk| walk.rows_of_command(found.as_ref(), command));
-            self.over(relation.as_ref(), keeping, |walk| {
+            self.walk.keeping(keeping, |walk| walk.ddl().rows_of_command(found.as_ref(), command));
+            self.walk.over(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
-                    walk.push(RangeEntry {
+                    walk.resolver.push(RangeEntry {
                         source: RangeSource::Known(added.clone()),
                         ..RangeEntry::derived("")
                     });
@@ -98,23 +99,41 @@ impl Analyzer<'_> {
                     if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
                         column.type_name.children(walk);
                     }
-                    walk.element(definition);
+                    walk.ddl().element(definition);
                 }
             });
             if command.subtype() == T::AtAddInherit && found.is_none() {
-                self.temporary_inherits();
+                self.walk.collector.temporary_inherits();
             }
             if command.subtype() == T::AtAttachPartition {
-                self.takes_over(found.as_ref());
+                self.walk.script.takes_over(
+                    found.as_ref(),
+                    &self.walk.resolver,
+                    &mut self.walk.collector,
+                    &self.walk.clause,
+                );
                 self.attached(found.as_ref(), command);
             }
             if command.subtype() == T::AtDetachPartition {
                 self.detached(found.as_ref());
             }
             if let Some(relation) = &relation {
-                command.def.iter().for_each(|element| self.keys_take_names(relation, element));
+                command.def.iter().for_each(|element| {
+                    self.walk.script.keys_take_names(
+                        relation,
+                        element,
+                        &self.walk.resolver,
+                        &mut self.walk.collector,
+                        &self.walk.clause,
+                    )
+                });
                 if command.subtype() == T::AtAddIdentity {
-                    super::implicit_alter::name_sequence(self, &relation.relname, &command.name);
+                    super::implicit_alter::name_sequence(
+                        &mut self.walk.script,
+                        &relation.relname,
+                        &command.name,
+                        &self.walk.resolver,
+                    );
                 }
                 self.alter_command(relation, command);
             }
@@ -125,12 +144,17 @@ impl Analyzer<'_> {
     /// checked over the rows of the new partition.
     fn attached(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
-            Some(NodeEnum::PartitionCmd(part)) => {
-                part.name.as_ref().and_then(|name| self.mention_one(name))
-            }
+            Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref().and_then(|name| {
+                self.walk.collector.mention_one(
+                    name,
+                    &mut self.walk.resolver,
+                    &self.walk.script,
+                    &self.walk.clause,
+                )
+            }),
             _ => None,
         };
-        self.reads_rows(child.as_ref(), &all_columns(child.as_ref()));
+        self.walk.reads_rows(child.as_ref(), &all_columns(child.as_ref()));
         self.partition_added(parent);
     }
 
@@ -138,13 +162,13 @@ impl Analyzer<'_> {
     /// the command fail, and the error quotes the key.
     fn detached(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let catalog = self.catalog;
+        let catalog = self.walk.resolver.catalog;
         let referred = catalog.keys(parent.oid).filter(|key| key.referenced == parent.oid);
         let numbers: BTreeSet<i16> =
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
-        self.reads_rows(Some(parent), &columns);
+        self.walk.reads_rows(Some(parent), &columns);
     }
 
     /// Records the columns of existing rows that a subcommand reads.
@@ -154,7 +178,9 @@ impl Analyzer<'_> {
         }
         let is_type = command.subtype() == T::AtAlterColumnType;
         let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
-        if column.is_some_and(|(of, c)| self.only_widens(of, c, command.def.as_deref())) {
+        if column.is_some_and(|(of, c)| {
+            self.walk.script.only_widens(of, c, command.def.as_deref(), &self.walk.resolver)
+        }) {
             // The USING expression is only the column itself, so it does not count as a read.
             if let Some(NodeEnum::ColumnDef(to)) =
                 command.def.as_deref_mut().and_then(|d| d.node.as_mut())
@@ -170,6 +196,6 @@ impl Analyzer<'_> {
             _ => None,
         };
         let read = read.unwrap_or_else(|| all_columns(found));
-        self.reads_rows(found, &read);
+        self.walk.reads_rows(found, &read);
     }
 }

@@ -7,7 +7,7 @@
 use pg_query::{Node, NodeEnum};
 use writ_model::{OpaqueReason, Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector};
 use crate::ddl::implicit_alter::is_total;
 use crate::masking::mask;
 
@@ -53,41 +53,45 @@ impl DataRetention {
 impl Analyzer<'_> {
     /// Runs `work` with `what` as the use of the data that is read.
     pub(crate) fn keeping(&mut self, what: DataRetention, work: impl FnOnce(&mut Self)) {
-        let before = std::mem::replace(&mut self.keeping, what);
+        let before = std::mem::replace(&mut self.clause.keeping, what);
         work(self);
-        self.keeping = before;
-    }
-
-    /// Records that a definition reads masked columns of a relation. Returns true if that can be
-    /// approved.
-    pub(crate) fn may_define(&mut self, relation: &Relation) -> bool {
-        let may = !self.in_body && self.keeping == DataRetention::Code;
-        if may {
-            let name = format!("{}.{}", relation.schema, relation.name);
-            self.defined_over.insert(OpaqueReason::Replacement(name));
-        }
-        may
+        self.clause.keeping = before;
     }
 
     /// Refuses the rewrite where one of `columns` is masked, or where the relation is a view that
     /// shows masked columns.
     pub(crate) fn refuse_masked(&mut self, relation: &Relation, columns: &[String], why: &str) {
-        let Some(masks) = self.masks else { return };
-        let masked = mask::of(self.catalog, masks, relation, false);
+        let Self { resolver, collector, code, rewriter, clause, .. } = self;
+        let Some(masks) = rewriter.masks else { return };
+        let masked = mask::of(resolver.catalog, masks, relation, false);
         let view = relation.definition.is_some()
-            && self.view_reaches(relation, masks)
-            && (relation.kind == RelationKind::View || self.closed_store(relation, masks));
+            && resolver.view_reaches(relation, masks, code)
+            && (relation.kind == RelationKind::View
+                || resolver.closed_store(relation, masks, code));
         let columns: Vec<String> =
             columns.iter().filter(|c| masked.contains_key(*c)).cloned().collect();
-        if (view || !columns.is_empty()) && !self.may_define(relation) {
-            self.refuse(format!("{}.{}: {why}", relation.schema, relation.name));
+        if (view || !columns.is_empty()) && !collector.may_define(relation, clause) {
+            rewriter.refuse(format!("{}.{}: {why}", relation.schema, relation.name));
         }
     }
 
     /// Records that a definition reads rows in a way that no rewrite can mask.
     pub(crate) fn reads_rows(&mut self, relation: Option<&Relation>, columns: &[String]) {
         let Some(relation) = relation else { return };
-        self.read(relation, columns, false);
+        self.collector.read(relation, columns, false, &self.resolver, &self.clause);
         self.refuse_masked(relation, columns, "a definition reads masked columns");
+    }
+}
+
+impl FactCollector {
+    /// Records that a definition reads masked columns of a relation. Returns true if that can be
+    /// approved.
+    pub(crate) fn may_define(&mut self, relation: &Relation, clause: &ClauseContext) -> bool {
+        let may = !clause.in_body && clause.keeping == DataRetention::Code;
+        if may {
+            let name = format!("{}.{}", relation.schema, relation.name);
+            self.defined_over.insert(OpaqueReason::Replacement(name));
+        }
+        may
     }
 }

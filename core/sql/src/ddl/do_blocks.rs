@@ -22,7 +22,7 @@ impl Analyzer<'_> {
         }
         let Ok(levels) = limits::check(inner) else { return false };
         if !parse::fits_here(levels) {
-            self.too_deep = true;
+            self.resolver.too_deep = true;
             return true;
         }
         let Ok(mut tree) = parse::parse(inner) else { return false };
@@ -32,12 +32,12 @@ impl Analyzer<'_> {
         if tree.stmts.is_empty() || !tree.stmts.iter().all(known) {
             return false;
         }
-        let outside = std::mem::take(&mut self.qualified.names);
+        let outside = std::mem::take(&mut self.resolver.qualified.names);
         for statement in tree.stmts.iter_mut().filter_map(|s| s.stmt.as_deref_mut()) {
             self.statement(statement);
         }
-        for (at, schema) in std::mem::replace(&mut self.qualified.names, outside) {
-            self.qualified.in_blocks.insert((location, offset + at), schema);
+        for (at, schema) in std::mem::replace(&mut self.resolver.qualified.names, outside) {
+            self.resolver.qualified.in_blocks.insert((location, offset + at), schema);
         }
         true
     }

@@ -9,18 +9,23 @@ use pb::AlterTableType as T;
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver};
 use crate::resolve::scope::family;
 use crate::resolve::search_path::ResolvedRelation;
 
-impl Analyzer<'_> {
+impl FactCollector {
     /// Records DDL after which a foreign table may show different remote rows or columns.
-    pub(crate) fn shows_elsewhere(&mut self, definition: Option<&NodeEnum>) {
+    pub(crate) fn shows_elsewhere(
+        &mut self,
+        definition: Option<&NodeEnum>,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
         let is_foreign = |relation: &Relation| relation.kind == RelationKind::ForeignTable;
         let named = match definition {
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 let name = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                return self.shows(name.map_or("", |name| &name.relname));
+                return self.shows(name.map_or("", |name| &name.relname), clause);
             }
             Some(NodeEnum::AlterTableStmt(alter)) if alter.cmds.iter().any(points) => {
                 alter.relation.as_ref()
@@ -29,10 +34,10 @@ impl Analyzer<'_> {
                 if rename.rename_type() == pb::ObjectType::ObjectSchema =>
             {
                 // The remote schema defaults to the local schema's name.
-                let mut relations = self.catalog.base().relations().iter();
+                let mut relations = resolver.catalog.base().relations().iter();
                 if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
                 {
-                    self.shows(&found.name);
+                    self.shows(&found.name, clause);
                 }
                 None
             }
@@ -42,16 +47,16 @@ impl Analyzer<'_> {
         };
         let Some(named) = named else { return };
         if let ResolvedRelation::Relation(found) =
-            self.names.resolve(self.catalog, &named.schemaname, &named.relname)
+            resolver.names.resolve(resolver.catalog, &named.schemaname, &named.relname)
             && let Some(table) =
-                family(self.catalog, found, false).into_iter().find(|r| is_foreign(r))
+                family(resolver.catalog, found, false).into_iter().find(|r| is_foreign(r))
         {
-            self.shows(&table.name);
+            self.shows(&table.name, clause);
         }
     }
 
-    fn shows(&mut self, table: &str) {
-        if !self.planning {
+    fn shows(&mut self, table: &str, clause: &ClauseContext) {
+        if !clause.planning {
             self.facts.defined.replaces.insert(format!("foreign table {table}"));
         }
     }

@@ -7,7 +7,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
 use crate::resolve::overlay::creation_schema;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
@@ -19,16 +19,123 @@ const TOTAL_OPERATORS: [&str; 13] =
 const TOTAL_FUNCTIONS: [&str; 9] =
     ["lower", "upper", "btrim", "ltrim", "rtrim", "length", "md5", "date_trunc", "to_tsvector"];
 
-impl Analyzer<'_> {
+impl DdlAnalyzer<'_, '_> {
+    /// Analyses CREATE SCHEMA together with the objects that it creates.
+    pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
+        let schema = self.walk.collector.new_schema(create, &self.walk.resolver, &self.walk.clause);
+        // The elements look for names in the new schema first.
+        self.walk.script.schema_made = true;
+        create.schema_elts.sort_by_key(creation_order);
+        for element in &mut create.schema_elts {
+            stands_in(element, &schema);
+            self.walk.statement(element);
+        }
+    }
+}
+
+impl FactCollector {
     /// Records that DDL changes how a relation behaves for other sessions, and returns the
     /// relation. Temporary relations and those that this query string creates are exempt.
-    pub(crate) fn alters(&mut self, relation: &pb::RangeVar) -> Option<Relation> {
-        let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
+    pub(crate) fn alters(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) -> Option<Relation> {
+        let found =
+            resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
         let ResolvedRelation::Relation(found) = found else { return None };
-        self.kind(Kind::Alter);
+        self.kind(Kind::Alter, clause);
         Some(found.clone())
     }
 
+    /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
+    /// fails too.
+    pub(crate) fn statistics_alter(
+        &mut self,
+        relation: &pb::RangeVar,
+        stats: &pb::CreateStatsStmt,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        let parts = stats.exprs.iter().filter_map(|part| match &part.node {
+            Some(NodeEnum::StatsElem(element)) => element.expr.as_deref(),
+            _ => None,
+        });
+        if !parts.into_iter().all(is_total) {
+            self.alters(relation, resolver, clause);
+        }
+    }
+
+    /// Records an ALTER of the parents of a new table. A child's rows appear in its parent, and a
+    /// partition with its own constraints can reject the parent's rows.
+    pub(crate) fn parent_alters(
+        &mut self,
+        create: &pb::CreateStmt,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        if create.partbound.is_some()
+            && create.table_elts.is_empty()
+            && create.constraints.is_empty()
+        {
+            return;
+        }
+        for parent in &create.inh_relations {
+            if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
+                self.alters(parent, resolver, clause);
+            }
+        }
+    }
+
+    /// Records that a new relation shadows another one in the default search path. Other sessions'
+    /// writes would go to the new relation.
+    pub(crate) fn covers(
+        &mut self,
+        schema: &str,
+        name: &str,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        let path = &resolver.names.default_path.schemas;
+        let place = |schema: &str| match path.iter().position(|of_path| of_path == schema) {
+            // The schema comes first as soon as it exists.
+            None if resolver.names.begins_with(schema) => Some(0),
+            place => place.map(|place| place + 1),
+        };
+        let is_before = |other: &Relation| {
+            place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
+        };
+        let others = resolver.catalog.base().relations_named(name);
+        let mut others = others.filter(|other| is_before(other) && !other.is_system());
+        if !clause.planning && others.next().is_some() {
+            self.facts.defined.replaces.insert(format!("{schema}.{name}"));
+        }
+    }
+
+    /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
+    /// first in that role's search path, both for lookup and for new objects.
+    pub(crate) fn new_schema(
+        &mut self,
+        create: &pb::CreateSchemaStmt,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) -> String {
+        self.kind(Kind::Create, clause);
+        self.effect(SessionEffect::Names);
+        let name = match (create.schemaname.as_str(), &create.authrole) {
+            ("", Some(role)) => resolver.role_of(role),
+            (name, _) => name.to_owned(),
+        };
+        let is_there = resolver.names.search_path.contains(&name);
+        if resolver.names.begins_with(&name) && !is_there {
+            self.kind(Kind::Alter, clause);
+        }
+        name
+    }
+}
+
+impl NameResolver<'_> {
     /// Returns the statement kind for CREATE EXTENSION IF NOT EXISTS of an installed extension.
     /// Dumps begin with this statement.
     pub(crate) fn nothing_to_install(&self, statement: &NodeEnum) -> Option<Kind> {
@@ -41,151 +148,6 @@ impl Analyzer<'_> {
         (asked.if_not_exists && is_there).then_some(Kind::Create)
     }
 
-    /// Records an ALTER if a new index can block rows: it is UNIQUE, or its expression or predicate
-    /// can fail.
-    ///
-    /// Migrations create a table and its unique index together, so UNIQUE does not count while the
-    /// table's row estimate is zero.
-    pub(crate) fn index_alters(&mut self, relation: &pb::RangeVar, index: &pb::IndexStmt) {
-        let parts = index.index_params.iter().filter_map(|part| match &part.node {
-            Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
-            _ => None,
-        });
-        let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
-        let has_rows =
-            matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
-        if index.unique && has_rows || !parts.chain(index.where_clause.as_deref()).all(is_total) {
-            self.alters(relation);
-        }
-        self.takes_name_beside(relation, &index.idxname);
-    }
-
-    /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
-    /// fails too.
-    pub(crate) fn statistics_alter(
-        &mut self,
-        relation: &pb::RangeVar,
-        stats: &pb::CreateStatsStmt,
-    ) {
-        let parts = stats.exprs.iter().filter_map(|part| match &part.node {
-            Some(NodeEnum::StatsElem(element)) => element.expr.as_deref(),
-            _ => None,
-        });
-        if !parts.into_iter().all(is_total) {
-            self.alters(relation);
-        }
-    }
-
-    /// Records an ALTER of the parents of a new table. A child's rows appear in its parent, and a
-    /// partition with its own constraints can reject the parent's rows.
-    pub(crate) fn parent_alters(&mut self, create: &pb::CreateStmt) {
-        if create.partbound.is_some()
-            && create.table_elts.is_empty()
-            && create.constraints.is_empty()
-        {
-            return;
-        }
-        for parent in &create.inh_relations {
-            if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                self.alters(parent);
-            }
-        }
-    }
-
-    /// Records the name of a new index or key. Indexes share the namespace of tables, in their
-    /// table's schema.
-    pub(crate) fn takes_name_beside(&mut self, table: &pb::RangeVar, name: &str) {
-        if name.is_empty() {
-            return;
-        }
-        let schema = match self.names.resolve(self.catalog, &table.schemaname, &table.relname) {
-            ResolvedRelation::Relation(found) => found.schema.clone(),
-            _ => {
-                let temporary = table.relpersistence == "t";
-                creation_schema(&self.names, &table.schemaname, temporary, !self.names_changed)
-            }
-        };
-        self.made.changed_names.insert(name.to_owned());
-        self.covers(&schema, name);
-    }
-
-    /// Records that a new relation shadows another one in the default search path. Other sessions'
-    /// writes would go to the new relation.
-    pub(crate) fn covers(&mut self, schema: &str, name: &str) {
-        let path = &self.names.default_path.schemas;
-        let place = |schema: &str| match path.iter().position(|of_path| of_path == schema) {
-            // The schema comes first as soon as it exists.
-            None if self.names.begins_with(schema) => Some(0),
-            place => place.map(|place| place + 1),
-        };
-        let is_before = |other: &Relation| {
-            place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
-        };
-        let others = self.catalog.base().relations_named(name);
-        let mut others = others.filter(|other| is_before(other) && !other.is_system());
-        if !self.planning && others.next().is_some() {
-            self.facts.defined.replaces.insert(format!("{schema}.{name}"));
-        }
-    }
-
-    /// Records the names of the keys and sequences that a table element creates.
-    pub(crate) fn keys_take_names(&mut self, table: &pb::RangeVar, element: &Node) {
-        match &element.node {
-            Some(NodeEnum::ColumnDef(column)) => {
-                if has_sequence(column) {
-                    name_sequence(self, &table.relname, &column.colname);
-                }
-                column.constraints.iter().for_each(|part| self.keys_take_names(table, part));
-            }
-            Some(NodeEnum::Constraint(constraint)) => {
-                use pb::ConstrType as T;
-                let has_index = [T::ConstrPrimary, T::ConstrUnique, T::ConstrExclusion];
-                if has_index.contains(&constraint.contype()) {
-                    self.takes_name_beside(table, &constraint.conname);
-                }
-                for option in &constraint.options {
-                    if let Some(NodeEnum::DefElem(option)) = &option.node
-                        && option.defname == "sequence_name"
-                        && let Some(NodeEnum::List(name)) =
-                            option.arg.as_deref().and_then(|arg| arg.node.as_ref())
-                        && let Some(name) = parse::strings(&name.items).last()
-                    {
-                        self.takes_name_beside(table, name);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
-    /// first in that role's search path, both for lookup and for new objects.
-    pub(crate) fn new_schema(&mut self, create: &pb::CreateSchemaStmt) -> String {
-        self.kind(Kind::Create);
-        self.effect(SessionEffect::Names);
-        let name = match (create.schemaname.as_str(), &create.authrole) {
-            ("", Some(role)) => self.role_of(role),
-            (name, _) => name.to_owned(),
-        };
-        let is_there = self.names.search_path.contains(&name);
-        if self.names.begins_with(&name) && !is_there {
-            self.kind(Kind::Alter);
-        }
-        name
-    }
-
-    /// Analyses CREATE SCHEMA together with the objects that it creates.
-    pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
-        let schema = self.new_schema(create);
-        // The elements look for names in the new schema first.
-        self.schema_made = true;
-        create.schema_elts.sort_by_key(creation_order);
-        for element in &mut create.schema_elts {
-            stands_in(element, &schema);
-            self.statement(element);
-        }
-    }
-
     /// Returns the name of the role that `role` refers to. CURRENT_USER and similar keywords are
     /// all taken to mean the session's role.
     fn role_of(&self, role: &pb::RoleSpec) -> String {
@@ -196,9 +158,112 @@ impl Analyzer<'_> {
     }
 }
 
+impl ScriptEffects {
+    /// Records an ALTER if a new index can block rows: it is UNIQUE, or its expression or predicate
+    /// can fail.
+    ///
+    /// Migrations create a table and its unique index together, so UNIQUE does not count while the
+    /// table's row estimate is zero.
+    pub(crate) fn index_alters(
+        &mut self,
+        relation: &pb::RangeVar,
+        index: &pb::IndexStmt,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
+        let parts = index.index_params.iter().filter_map(|part| match &part.node {
+            Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
+            _ => None,
+        });
+        let found =
+            resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
+        let has_rows =
+            matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
+        if index.unique && has_rows || !parts.chain(index.where_clause.as_deref()).all(is_total) {
+            collector.alters(relation, resolver, clause);
+        }
+        self.takes_name_beside(relation, &index.idxname, resolver, collector, clause);
+    }
+
+    /// Records the name of a new index or key. Indexes share the namespace of tables, in their
+    /// table's schema.
+    pub(crate) fn takes_name_beside(
+        &mut self,
+        table: &pb::RangeVar,
+        name: &str,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
+        if name.is_empty() {
+            return;
+        }
+        let schema =
+            match resolver.names.resolve(resolver.catalog, &table.schemaname, &table.relname) {
+                ResolvedRelation::Relation(found) => found.schema.clone(),
+                _ => {
+                    let temporary = table.relpersistence == "t";
+                    creation_schema(
+                        &resolver.names,
+                        &table.schemaname,
+                        temporary,
+                        !self.names_changed,
+                    )
+                }
+            };
+        self.made.changed_names.insert(name.to_owned());
+        collector.covers(&schema, name, resolver, clause);
+    }
+
+    /// Records the names of the keys and sequences that a table element creates.
+    pub(crate) fn keys_take_names(
+        &mut self,
+        table: &pb::RangeVar,
+        element: &Node,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
+        match &element.node {
+            Some(NodeEnum::ColumnDef(column)) => {
+                if has_sequence(column) {
+                    name_sequence(self, &table.relname, &column.colname, resolver);
+                }
+                column.constraints.iter().for_each(|part| {
+                    self.keys_take_names(table, part, resolver, collector, clause)
+                });
+            }
+            Some(NodeEnum::Constraint(constraint)) => {
+                use pb::ConstrType as T;
+                let has_index = [T::ConstrPrimary, T::ConstrUnique, T::ConstrExclusion];
+                if has_index.contains(&constraint.contype()) {
+                    self.takes_name_beside(table, &constraint.conname, resolver, collector, clause);
+                }
+                for option in &constraint.options {
+                    if let Some(NodeEnum::DefElem(option)) = &option.node
+                        && option.defname == "sequence_name"
+                        && let Some(NodeEnum::List(name)) =
+                            option.arg.as_deref().and_then(|arg| arg.node.as_ref())
+                        && let Some(name) = parse::strings(&name.items).last()
+                    {
+                        self.takes_name_beside(table, name, resolver, collector, clause);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Records the names that a column's new sequence may get. PostgreSQL shortens a long name, and adds a
 /// number to one that is taken.
-pub(super) fn name_sequence(walk: &mut Analyzer<'_>, table: &str, column: &str) {
+pub(super) fn name_sequence(
+    script: &mut ScriptEffects,
+    table: &str,
+    column: &str,
+    resolver: &NameResolver<'_>,
+) {
     /// A name that was shortened has at least this many bytes, and keeps a third as many of the table's name.
     const SHORTENED_BYTES_MIN: usize = 57;
     let usual = format!("{table}_{column}_seq");
@@ -210,9 +275,9 @@ pub(super) fn name_sequence(walk: &mut Analyzer<'_>, table: &str, column: &str) 
                 && stem.starts_with(start)
                 && stem.ends_with("_seq"))
     };
-    let existing = walk.catalog.base().relations().iter().map(|it| &it.name);
-    walk.made.changed_names.extend(existing.filter(may_be).cloned());
-    walk.made.changed_names.insert(usual);
+    let existing = resolver.catalog.base().relations().iter().map(|it| &it.name);
+    script.made.changed_names.extend(existing.filter(may_be).cloned());
+    script.made.changed_names.insert(usual);
 }
 
 /// Returns true for a serial or identity column.

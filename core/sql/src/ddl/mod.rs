@@ -23,7 +23,7 @@ use writ_model::facts::SessionEffect;
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::ddl_over_masked::DataRetention;
 use crate::resolve::qualify;
 use crate::resolve::scope::{RangeEntry, family};
@@ -33,11 +33,46 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
+    /// Walks expressions over the rows of one relation, as in CHECK, USING and index expressions.
+    pub(crate) fn over(
+        &mut self,
+        relation: Option<&pb::RangeVar>,
+        keeping: DataRetention,
+        work: impl FnOnce(&mut Self),
+    ) {
+        let target = relation
+            .map(|r| self.collector.target(r, &mut self.resolver, &self.script, &self.clause).1);
+        self.level(|walk| {
+            for alias in ["old", "new"] {
+                if let Some(target) = &target {
+                    let alias = alias.to_owned();
+                    walk.resolver.push(RangeEntry { alias, unqualified: false, ..target.clone() });
+                }
+            }
+            if let Some(target) = target {
+                walk.resolver.push(target);
+            }
+            walk.keeping(keeping, work);
+        });
+    }
+
+    /// Analyses expressions whose columns are new or belong to no relation in the snapshot.
+    fn loose(&mut self, work: impl FnOnce(&mut Self)) {
+        self.level(|walk| {
+            walk.resolver.push(RangeEntry::derived("value"));
+            work(walk);
+        });
+    }
+}
+
+impl DdlAnalyzer<'_, '_> {
     /// Analyses a statement that creates, alters or drops an object.
     pub(crate) fn definition(&mut self, node: &mut Node) {
-        self.shows_elsewhere(node.node.as_ref());
-        self.made.changes_permanent |= temporary_relations::changes_permanent(self, node);
-        stored_code::record(self, node, Self::relation_definition);
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.shows_elsewhere(node.node.as_ref(), resolver, clause);
+        script.made.changes_permanent |=
+            temporary_relations::changes_permanent(script, node, resolver, clause);
+        stored_code::record(self.walk, node, |walk, node| walk.ddl().relation_definition(node));
     }
 
     /// Analyses DDL for relations, and passes any other DDL on.
@@ -53,47 +88,86 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::CreateTableAsStmt(create)) => self.create_as(create),
             Some(NodeEnum::ViewStmt(view)) => {
-                self.kind(Kind::Create);
-                self.effect(SessionEffect::Names);
-                let temporary_before = self.qualified.temporary_uses;
-                self.keeping(DataRetention::Code, |walk| view.query.children(walk));
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.effect(SessionEffect::Names);
+                let temporary_before = self.walk.resolver.qualified.temporary_uses;
+                self.walk.keeping(DataRetention::Code, |walk| view.query.children(walk));
                 if let Some(mut relation) = view.view.clone() {
                     // A view over a temporary relation is temporary without saying so, unless
                     // PostgreSQL finds that it does not need the relation. The qualifier settles it.
-                    if self.qualified.temporary_uses > temporary_before
+                    if self.walk.resolver.qualified.temporary_uses > temporary_before
                         && relation.schemaname.is_empty()
                     {
-                        qualify::at(self, relation.location, "pg_temp");
+                        qualify::at(
+                            &mut self.walk.resolver,
+                            relation.location,
+                            "pg_temp",
+                            &self.walk.script,
+                            &self.walk.clause,
+                        );
                         relation.relpersistence = "t".to_owned();
                     }
                     if view.replace && relation.relpersistence != "t" {
-                        self.alters(&relation);
+                        self.walk.collector.alters(
+                            &relation,
+                            &self.walk.resolver,
+                            &self.walk.clause,
+                        );
                     }
-                    self.define(&relation, false, true);
+                    self.walk.script.define(
+                        &relation,
+                        false,
+                        true,
+                        &mut self.walk.resolver,
+                        &mut self.walk.collector,
+                        &self.walk.clause,
+                    );
                 }
             }
             Some(NodeEnum::IndexStmt(index)) => self.index(index),
             Some(NodeEnum::AlterTableStmt(alter)) => self.alter_table(alter),
-            Some(NodeEnum::DropStmt(drop)) => self.drop(drop),
+            Some(NodeEnum::DropStmt(drop)) => self.walk.script.drop(
+                drop,
+                &mut self.walk.resolver,
+                &mut self.walk.collector,
+                &self.walk.clause,
+            ),
             Some(NodeEnum::GrantStmt(grant)) => {
-                self.kind(Kind::Grant);
+                self.walk.collector.kind(Kind::Grant, &self.walk.clause);
                 for object in &grant.objects {
-                    self.named(Some(object));
+                    self.walk.collector.named(Some(object));
                     if let Some(NodeEnum::RangeVar(it)) = &object.node {
-                        let found = self.names.resolve(self.catalog, &it.schemaname, &it.relname);
-                        self.settle_name(it, found);
+                        let found = self.walk.resolver.names.resolve(
+                            self.walk.resolver.catalog,
+                            &it.schemaname,
+                            &it.relname,
+                        );
+                        self.walk.resolver.settle_name(
+                            it,
+                            found,
+                            &self.walk.script,
+                            &mut self.walk.collector,
+                            &self.walk.clause,
+                        );
                     }
                 }
-                self.names_change();
+                self.walk.collector.names_change(&mut self.walk.script);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
-                self.kind(Kind::Create);
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
                 if let Some(sequence) = &create.sequence {
-                    self.define(sequence, create.if_not_exists, false);
+                    self.walk.script.define(
+                        sequence,
+                        create.if_not_exists,
+                        false,
+                        &mut self.walk.resolver,
+                        &mut self.walk.collector,
+                        &self.walk.clause,
+                    );
                 }
             }
             Some(NodeEnum::AlterSeqStmt(alter)) => {
-                self.kind(Kind::Alter);
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
                 self.altered(alter.sequence.as_ref(), false);
             }
             _ => self.relabel(node),
@@ -106,70 +180,62 @@ impl Analyzer<'_> {
         match node.node.as_mut() {
             Some(NodeEnum::RenameStmt(rename)) => self.rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
-                self.kind(Kind::Alter);
-                let moved = self.altered(alter.relation.as_ref(), self.in_body);
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                let moved = self.altered(alter.relation.as_ref(), self.walk.clause.in_body);
                 if let Some(relation) = &moved {
-                    self.moves(relation, &alter.newschema, &relation.name);
-                    self.covers(&alter.newschema, &relation.name);
+                    self.walk.script.moves(
+                        relation,
+                        &alter.newschema,
+                        &relation.name,
+                        &mut self.walk.collector,
+                    );
+                    self.walk.collector.covers(
+                        &alter.newschema,
+                        &relation.name,
+                        &self.walk.resolver,
+                        &self.walk.clause,
+                    );
                 }
-                self.named(alter.object.as_deref());
-                self.definitions_change();
+                self.walk.collector.named(alter.object.as_deref());
+                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
-                self.kind(Kind::Alter);
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
                 self.altered(alter.relation.as_ref(), false);
-                self.named(alter.object.as_deref());
-                self.definitions_grow();
+                self.walk.collector.named(alter.object.as_deref());
+                self.walk.collector.definitions_grow(&self.walk.clause);
             }
             Some(NodeEnum::CommentStmt(comment)) => {
-                self.kind(Kind::Alter);
-                self.named(comment.object.as_deref());
-                let _ =
-                    qualify::listed_object(self, 0, comment.objtype(), comment.object.as_deref());
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.named(comment.object.as_deref());
+                let _ = qualify::listed_object(
+                    &mut self.walk.resolver,
+                    0,
+                    comment.objtype(),
+                    comment.object.as_deref(),
+                    &self.walk.script,
+                    &mut self.walk.collector,
+                    &self.walk.clause,
+                );
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
-                self.kind(Kind::Alter);
-                self.named(label.object.as_deref());
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.named(label.object.as_deref());
             }
             _ => self.code(node),
         }
     }
 
-    /// Records the schema of a new object. The first object in the temporary schema creates that
-    /// schema.
-    pub(crate) fn made_in(&mut self, name: &[Node]) {
-        if parse::strings(name).first().is_some_and(|schema| schema.starts_with("pg_temp")) {
-            self.effect(SessionEffect::Names);
-        }
-    }
-
-    /// Walks expressions over the rows of one relation, as in CHECK, USING and index expressions.
-    pub(crate) fn over(
-        &mut self,
-        relation: Option<&pb::RangeVar>,
-        keeping: DataRetention,
-        work: impl FnOnce(&mut Self),
-    ) {
-        let target = relation.map(|r| self.target(r).1);
-        self.level(|walk| {
-            for alias in ["old", "new"] {
-                if let Some(target) = &target {
-                    let alias = alias.to_owned();
-                    walk.push(RangeEntry { alias, unqualified: false, ..target.clone() });
-                }
-            }
-            if let Some(target) = target {
-                walk.push(target);
-            }
-            walk.keeping(keeping, work);
-        });
-    }
-
     fn create_table(&mut self, create: &mut pb::CreateStmt) {
-        self.kind(Kind::Create);
+        self.walk.collector.kind(Kind::Create, &self.walk.clause);
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                let found = self.copied(parent);
+                let found = self.walk.script.copied(
+                    parent,
+                    &mut self.walk.resolver,
+                    &mut self.walk.collector,
+                    &self.walk.clause,
+                );
                 if create.partbound.is_some() {
                     self.partition_added(found.as_ref());
                 }
@@ -178,109 +244,105 @@ impl Analyzer<'_> {
         // Resolve LIKE first: the new table may have the same unqualified name as its source.
         let likes = |n: &&mut Node| matches!(n.node, Some(NodeEnum::TableLikeClause(_)));
         create.table_elts.iter_mut().filter(likes).for_each(|like| self.element(like));
-        self.see_columns(&create.table_elts);
-        create.of_typename.children(self);
-        self.temporary_child(create);
-        self.parent_alters(create);
+        self.walk.code.see_columns(&create.table_elts);
+        create.of_typename.children(self.walk);
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.temporary_child(create);
+        collector.parent_alters(create, resolver, clause);
         if let Some(relation) = &create.relation {
             for element in create.table_elts.iter().chain(&create.constraints) {
-                self.keys_take_names(relation, element);
+                script.keys_take_names(relation, element, resolver, collector, clause);
             }
-            self.define(relation, create.if_not_exists, false);
-            self.made.has_children |= !create.inh_relations.is_empty();
+            script.define(relation, create.if_not_exists, false, resolver, collector, clause);
+            script.made.has_children |= !create.inh_relations.is_empty();
         }
-        self.loose(|walk| {
-            create.table_elts.iter_mut().filter(|n| !likes(n)).for_each(|e| walk.element(e));
+        self.walk.loose(|walk| {
+            create.table_elts.iter_mut().filter(|n| !likes(n)).for_each(|e| walk.ddl().element(e));
         });
         self.elements(&mut create.constraints);
-        self.loose(|walk| {
+        self.walk.loose(|walk| {
             create.partbound.children(walk);
             create.partspec.children(walk);
             create.options.children(walk);
         });
     }
 
-    /// Analyses expressions whose columns are new or belong to no relation in the snapshot.
-    fn loose(&mut self, work: impl FnOnce(&mut Self)) {
-        self.level(|walk| {
-            walk.push(RangeEntry::derived("value"));
-            work(walk);
-        });
-    }
-
     fn elements(&mut self, elements: &mut [Node]) {
-        self.loose(|walk| {
+        self.walk.loose(|walk| {
             for element in elements {
-                walk.element(element);
+                walk.ddl().element(element);
             }
         });
     }
 
     /// Analyses a column, a constraint or a LIKE clause in a table definition.
     pub(crate) fn element(&mut self, element: &mut Node) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         match element.node.as_mut() {
             Some(NodeEnum::ColumnDef(column)) => {
-                column.raw_default.children(self);
+                column.raw_default.children(self.walk);
                 for constraint in &mut column.constraints {
                     self.element(constraint);
                 }
             }
             Some(NodeEnum::Constraint(constraint)) => {
                 if let Some(referenced) = constraint.pktable.as_ref() {
-                    let found = self.mention_one(referenced);
+                    let found = collector.mention_one(referenced, resolver, script, clause);
                     // A foreign key reveals whether a value exists in the referenced column.
                     let named = parse::strings(&constraint.pk_attrs);
                     let columns =
-                        if named.is_empty() { self.primary(found.as_ref()) } else { named };
-                    self.keeping(DataRetention::Code, |walk| {
+                        if named.is_empty() { resolver.primary(found.as_ref()) } else { named };
+                    self.walk.keeping(DataRetention::Code, |walk| {
                         walk.reads_rows(found.as_ref(), &columns)
                     });
                 }
-                constraint.raw_expr.children(self);
-                constraint.where_clause.children(self);
-                constraint.exclusions.children(self);
+                constraint.raw_expr.children(self.walk);
+                constraint.where_clause.children(self.walk);
+                constraint.exclusions.children(self.walk);
             }
             Some(NodeEnum::TableLikeClause(like)) => {
                 if let Some(relation) = &like.relation {
-                    let _ = self.copied(relation);
+                    let _ = script.copied(relation, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::PartitionCmd(part)) => {
                 if let Some(relation) = &part.name {
-                    self.mention_one(relation);
+                    collector.mention_one(relation, resolver, script, clause);
                 }
-                self.loose(|walk| part.bound.children(walk));
+                self.walk.loose(|walk| part.bound.children(walk));
             }
-            _ => self.node(element),
+            _ => self.walk.node(element),
         }
     }
 
     fn create_as(&mut self, create: &mut pb::CreateTableAsStmt) {
-        self.kind(Kind::Create);
-        self.keeps_rows(true);
+        let Analyzer { collector, clause, .. } = self.walk;
+        collector.kind(Kind::Create, clause);
+        collector.keeps_rows(true, clause);
         let stored = create.objtype() == pb::ObjectType::ObjectMatview;
         let query = create.query.as_deref_mut();
-        let run = |walk: &mut Self| match query {
+        let run = |walk: &mut Analyzer<'_>| match query {
             Some(Node { node: Some(NodeEnum::SelectStmt(select)) }) => walk.select_stmt(select),
             Some(query) => walk.statement(query),
-            None => walk.opaque(OpaqueReason::UnknownNode("no query".into())),
+            None => walk.collector.opaque(OpaqueReason::UnknownNode("no query".into())),
         };
         if stored {
-            self.keeping(DataRetention::Rows, run);
+            self.walk.keeping(DataRetention::Rows, run);
         } else {
-            run(self);
+            run(self.walk);
         }
         if let Some(into) = create.into.as_mut() {
-            self.note_into(into, create.if_not_exists);
+            self.walk.note_into(into, create.if_not_exists);
         }
     }
 
     fn index(&mut self, index: &mut pb::IndexStmt) {
-        self.kind(Kind::Create);
-        self.facts.defines.insert(index.idxname.clone());
-        self.effect(SessionEffect::Definitions);
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.kind(Kind::Create, clause);
+        collector.facts.defines.insert(index.idxname.clone());
+        collector.effect(SessionEffect::Definitions);
         let Some(relation) = index.relation.clone() else { return };
-        let found = self.mention_one(&relation);
+        let found = collector.mention_one(&relation, resolver, script, clause);
         if index.unique {
             // The error on a duplicate shows the value.
             let named = index.index_params.iter().filter_map(|p| match &p.node {
@@ -288,18 +350,19 @@ impl Analyzer<'_> {
                 _ => None,
             });
             let named: Vec<String> = named.collect();
-            self.keeping(DataRetention::Code, |walk| walk.reads_rows(found.as_ref(), &named));
+            self.walk.keeping(DataRetention::Code, |walk| walk.reads_rows(found.as_ref(), &named));
         }
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         if let Some(found) = &found {
-            self.index_order(found, index);
+            collector.index_order(found, index, clause);
         }
-        self.index_alters(&relation, index);
+        script.index_alters(&relation, index, resolver, collector, clause);
         let computed = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
         });
         let keeping = DataRetention::of(computed.chain(index.where_clause.as_deref()));
-        self.over(Some(&relation), keeping, |walk| {
+        self.walk.over(Some(&relation), keeping, |walk| {
             index.index_params.children(walk);
             index.where_clause.children(walk);
         });
@@ -309,7 +372,7 @@ impl Analyzer<'_> {
     /// partition belongs in it.
     pub(crate) fn partition_added(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let keys = self.catalog.keys(parent.oid);
+        let keys = self.walk.resolver.catalog.keys(parent.oid);
         let asked: BTreeSet<i16> = keys
             .filter(|k| {
                 k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid
@@ -319,42 +382,8 @@ impl Analyzer<'_> {
         let columns = parent.columns.iter().filter(|column| asked.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
         if !columns.is_empty() {
-            self.reads_rows(Some(parent), &columns);
+            self.walk.reads_rows(Some(parent), &columns);
         }
-    }
-
-    /// Returns the columns of a relation's primary key, which a foreign key references by default.
-    /// Returns all columns if the key is unknown.
-    fn primary(&self, relation: Option<&Relation>) -> Vec<String> {
-        let Some(relation) = relation else { return Vec::new() };
-        let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
-        let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
-            return all_columns(Some(relation));
-        };
-        let columns = relation.columns.iter().filter(|c| key.columns.contains(&c.number));
-        columns.map(|column| column.name.clone()).collect()
-    }
-
-    /// Returns true if a statement alters an index, and records its name. The snapshot does not
-    /// include indexes.
-    pub(crate) fn is_index(
-        &mut self,
-        kind: pb::ObjectType,
-        relation: Option<&pb::RangeVar>,
-    ) -> bool {
-        let Some(relation) = relation.filter(|_| kind == pb::ObjectType::ObjectIndex) else {
-            return false;
-        };
-        self.facts.defines.insert(relation.relname.clone());
-        // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
-        // be that of a relation in any schema.
-        let (schema, name) = (&relation.schemaname, &relation.relname);
-        qualify::refuse_numbered_temporary(self, schema);
-        let may_be_another = match schema.as_str() {
-            "" => qualify::is_name_in_use(self, name),
-            _ => self.names.resolve(self.catalog, schema, name) != ResolvedRelation::Unknown,
-        };
-        !may_be_another && self.made(schema, name).is_none()
     }
 
     /// Records an altered relation. `renames` is true if its columns may have other names
@@ -364,22 +393,254 @@ impl Analyzer<'_> {
         relation: Option<&pb::RangeVar>,
         renames: bool,
     ) -> Option<Relation> {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let relation = relation?;
-        qualify::refuse_numbered_temporary(self, &relation.schemaname);
-        self.facts.defines.insert(relation.relname.clone());
-        self.made.changed_names.insert(relation.relname.clone());
-        let found = self.mention_one(relation)?;
-        if self.planning {
-            self.read(&found, &[], false);
+        qualify::refuse_numbered_temporary(collector, &relation.schemaname);
+        collector.facts.defines.insert(relation.relname.clone());
+        script.made.changed_names.insert(relation.relname.clone());
+        let found = collector.mention_one(relation, resolver, script, clause)?;
+        if clause.planning {
+            collector.read(&found, &[], false, resolver, clause);
         } else {
-            let members = family(self.catalog, &found, false);
-            self.made.changed_names.extend(members.iter().map(|it| it.name.clone()));
-            self.note_altered(&found);
+            let members = family(resolver.catalog, &found, false);
+            script.made.changed_names.extend(members.iter().map(|it| it.name.clone()));
+            collector.note_altered(&found, resolver);
         }
         if renames {
-            self.reads_rows(Some(&found), &all_columns(Some(&found)));
+            self.walk.reads_rows(Some(&found), &all_columns(Some(&found)));
         }
         Some(found)
+    }
+
+    /// Analyses DDL for code, roles and other objects that are not relations.
+    fn code(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::CreateFunctionStmt(create)) => {
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk
+                    .collector
+                    .facts
+                    .defines
+                    .insert(parse::strings(&create.funcname).join("."));
+                let name = parse::strings(&create.funcname).pop().unwrap_or_default();
+                let exists = self
+                    .walk
+                    .resolver
+                    .catalog
+                    .functions_named(&name)
+                    .any(|it| it.oid >= FIRST_USER_OID);
+                if create.replace && exists {
+                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                }
+                self.walk.script.made_functions.insert(name);
+                self.walk.collector.function_settings(&create.options, &self.walk.clause);
+                self.walk.collector.made_in(&create.funcname);
+                // The constraints of the return type apply to its results.
+                create.return_type.iter().for_each(|name| {
+                    self.walk.code.see_type(name, &self.walk.resolver, &mut self.walk.collector)
+                });
+                self.walk.loose(|walk| {
+                    walk.keeping(DataRetention::Rows, |walk| {
+                        create.parameters.children(walk);
+                        create.sql_body.children(walk);
+                    });
+                });
+                self.walk.collector.definitions_grow(&self.walk.clause);
+            }
+            Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
+                self.new_schema_with_elements(create);
+                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+            }
+            Some(NodeEnum::CreateStatsStmt(stats)) => self.statistics(stats),
+            Some(NodeEnum::CreateDomainStmt(create)) => {
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk
+                    .collector
+                    .facts
+                    .defines
+                    .insert(parse::strings(&create.domainname).join("."));
+                self.walk.collector.made_in(&create.domainname);
+                self.elements(&mut create.constraints);
+                self.walk.collector.definitions_grow(&self.walk.clause);
+            }
+            Some(NodeEnum::AlterDomainStmt(alter)) => {
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                self.walk
+                    .collector
+                    .facts
+                    .defines
+                    .insert(parse::strings(&alter.type_name).join("."));
+                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
+                if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
+                    self.walk.implicit().values_of_domain(&parse::strings(&alter.type_name));
+                }
+                if let Some(definition) = alter.def.as_deref_mut() {
+                    self.walk.loose(|walk| walk.ddl().element(definition));
+                }
+                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+            }
+            Some(
+                NodeEnum::CreatePolicyStmt(_)
+                | NodeEnum::AlterPolicyStmt(_)
+                | NodeEnum::CreateTrigStmt(_)
+                | NodeEnum::RuleStmt(_),
+            ) => self.hook(node),
+            Some(other) => {
+                self.walk.collector.stored_settings(other, &self.walk.clause);
+                if self.walk.script.simple_definition(
+                    other,
+                    &mut self.walk.resolver,
+                    &mut self.walk.collector,
+                    &self.walk.clause,
+                ) {
+                } else if let Some(kind) =
+                    self.walk.resolver.nothing_to_install(other).or_else(|| plain(other))
+                {
+                    self.walk.collector.kind(kind, &self.walk.clause);
+                    self.walk.collector.names_change(&mut self.walk.script);
+                    self.walk
+                        .script
+                        .definitions_change(&mut self.walk.collector, &self.walk.clause);
+                } else {
+                    self.walk.collector.kind(Kind::Unknown, &self.walk.clause);
+                    self.walk.collector.opaque(OpaqueReason::UnknownNode("a statement".into()));
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn statistics(&mut self, stats: &mut pb::CreateStatsStmt) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.kind(Kind::Create, clause);
+        collector.facts.defines.insert(parse::strings(&stats.defnames).join("."));
+        collector.made_in(&stats.defnames);
+        collector.mention(&stats.relations.clone(), resolver, script, clause);
+        let table = stats.relations.first().and_then(|n| match &n.node {
+            Some(NodeEnum::RangeVar(r)) => Some(r.clone()),
+            _ => None,
+        });
+        if let Some(table) = &table {
+            collector.statistics_alter(table, stats, resolver, clause);
+        }
+        self.walk.over(table.as_ref(), DataRetention::Rows, |walk| stats.exprs.children(walk));
+        self.walk.collector.effect(SessionEffect::Definitions);
+    }
+
+    /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
+    /// relation.
+    fn hook(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::CreatePolicyStmt(policy)) => {
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                let table = policy.table.clone();
+                table.iter().for_each(|table| {
+                    drop(self.walk.collector.alters(table, &self.walk.resolver, &self.walk.clause))
+                });
+                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                    policy.qual.children(walk);
+                    policy.with_check.children(walk);
+                });
+            }
+            Some(NodeEnum::AlterPolicyStmt(policy)) => {
+                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                let table = policy.table.clone();
+                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                    policy.qual.children(walk);
+                    policy.with_check.children(walk);
+                });
+            }
+            Some(NodeEnum::CreateTrigStmt(trigger)) => {
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.facts.defines.insert(trigger.trigname.clone());
+                let table = trigger.relation.clone();
+                // A trigger changes the effect of everyone's writes to the table.
+                if table
+                    .as_ref()
+                    .and_then(|table| {
+                        self.walk.collector.mention_one(
+                            table,
+                            &mut self.walk.resolver,
+                            &self.walk.script,
+                            &self.walk.clause,
+                        )
+                    })
+                    .is_some()
+                {
+                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                }
+                if let Some(other) = &trigger.constrrel {
+                    self.walk.collector.mention_one(
+                        other,
+                        &mut self.walk.resolver,
+                        &self.walk.script,
+                        &self.walk.clause,
+                    );
+                }
+                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                    trigger.when_clause.children(walk)
+                });
+                if let Some(table) = &table {
+                    self.walk.collector.trigger_compares(
+                        table,
+                        &trigger.funcname,
+                        &mut self.walk.resolver,
+                        &self.walk.script,
+                        &self.walk.clause,
+                    );
+                    self.walk.script.defined_trigger(
+                        table,
+                        &self.walk.resolver,
+                        &mut self.walk.collector,
+                        &self.walk.clause,
+                    );
+                }
+            }
+            Some(NodeEnum::RuleStmt(rule)) => {
+                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.facts.defines.insert(rule.rulename.clone());
+                let table = rule.relation.clone();
+                let found = table.as_ref().and_then(|table| {
+                    self.walk.collector.mention_one(
+                        table,
+                        &mut self.walk.resolver,
+                        &self.walk.script,
+                        &self.walk.clause,
+                    )
+                });
+                if found.is_some() {
+                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                }
+                if let Some(found) = found
+                    && self.walk.rewriter.masks.is_none()
+                {
+                    // OLD and NEW are rows of a view, and so of its base relations.
+                    self.walk.follow_view(&found);
+                }
+                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                    rule.where_clause.children(walk);
+                    for action in &mut rule.actions {
+                        walk.statement(action);
+                    }
+                });
+                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+            }
+            _ => {}
+        }
+        let Analyzer { collector, clause, .. } = self.walk;
+        // A temporary table with triggers or rules runs code.
+        collector.effect(SessionEffect::Names);
+        collector.definitions_grow(clause);
+    }
+}
+
+impl FactCollector {
+    /// Records the schema of a new object. The first object in the temporary schema creates that
+    /// schema.
+    pub(crate) fn made_in(&mut self, name: &[Node]) {
+        if parse::strings(name).first().is_some_and(|schema| schema.starts_with("pg_temp")) {
+            self.effect(SessionEffect::Names);
+        }
     }
 
     /// Records the name of a defined object, in any of the forms that the grammar uses.
@@ -395,159 +656,46 @@ impl Analyzer<'_> {
         };
         self.facts.defines.insert(name);
     }
+}
 
-    /// Analyses DDL for code, roles and other objects that are not relations.
-    fn code(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
-            Some(NodeEnum::CreateFunctionStmt(create)) => {
-                self.kind(Kind::Create);
-                self.facts.defines.insert(parse::strings(&create.funcname).join("."));
-                let name = parse::strings(&create.funcname).pop().unwrap_or_default();
-                let exists = self.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
-                if create.replace && exists {
-                    self.kind(Kind::Alter);
-                }
-                self.made_functions.insert(name);
-                self.function_settings(&create.options);
-                self.made_in(&create.funcname);
-                // The constraints of the return type apply to its results.
-                create.return_type.iter().for_each(|name| self.see_type(name));
-                self.loose(|walk| {
-                    walk.keeping(DataRetention::Rows, |walk| {
-                        create.parameters.children(walk);
-                        create.sql_body.children(walk);
-                    });
-                });
-                self.definitions_grow();
-            }
-            Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
-                self.new_schema_with_elements(create);
-                self.definitions_change();
-            }
-            Some(NodeEnum::CreateStatsStmt(stats)) => self.statistics(stats),
-            Some(NodeEnum::CreateDomainStmt(create)) => {
-                self.kind(Kind::Create);
-                self.facts.defines.insert(parse::strings(&create.domainname).join("."));
-                self.made_in(&create.domainname);
-                self.elements(&mut create.constraints);
-                self.definitions_grow();
-            }
-            Some(NodeEnum::AlterDomainStmt(alter)) => {
-                self.kind(Kind::Alter);
-                self.facts.defines.insert(parse::strings(&alter.type_name).join("."));
-                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
-                if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
-                    self.values_of_domain(&parse::strings(&alter.type_name));
-                }
-                if let Some(definition) = alter.def.as_deref_mut() {
-                    self.loose(|walk| walk.element(definition));
-                }
-                self.definitions_change();
-            }
-            Some(
-                NodeEnum::CreatePolicyStmt(_)
-                | NodeEnum::AlterPolicyStmt(_)
-                | NodeEnum::CreateTrigStmt(_)
-                | NodeEnum::RuleStmt(_),
-            ) => self.hook(node),
-            Some(other) => {
-                self.stored_settings(other);
-                if self.simple_definition(other) {
-                } else if let Some(kind) = self.nothing_to_install(other).or_else(|| plain(other)) {
-                    self.kind(kind);
-                    self.names_change();
-                    self.definitions_change();
-                } else {
-                    self.kind(Kind::Unknown);
-                    self.opaque(OpaqueReason::UnknownNode("a statement".into()));
-                }
-            }
-            None => {}
-        }
+impl NameResolver<'_> {
+    /// Returns the columns of a relation's primary key, which a foreign key references by default.
+    /// Returns all columns if the key is unknown.
+    fn primary(&self, relation: Option<&Relation>) -> Vec<String> {
+        let Some(relation) = relation else { return Vec::new() };
+        let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
+        let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
+            return all_columns(Some(relation));
+        };
+        let columns = relation.columns.iter().filter(|c| key.columns.contains(&c.number));
+        columns.map(|column| column.name.clone()).collect()
     }
+}
 
-    fn statistics(&mut self, stats: &mut pb::CreateStatsStmt) {
-        self.kind(Kind::Create);
-        self.facts.defines.insert(parse::strings(&stats.defnames).join("."));
-        self.made_in(&stats.defnames);
-        self.mention(&stats.relations.clone());
-        let table = stats.relations.first().and_then(|n| match &n.node {
-            Some(NodeEnum::RangeVar(r)) => Some(r.clone()),
-            _ => None,
-        });
-        if let Some(table) = &table {
-            self.statistics_alter(table, stats);
-        }
-        self.over(table.as_ref(), DataRetention::Rows, |walk| stats.exprs.children(walk));
-        self.effect(SessionEffect::Definitions);
-    }
-
-    /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
-    /// relation.
-    fn hook(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
-            Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                self.kind(Kind::Create);
-                let table = policy.table.clone();
-                table.iter().for_each(|table| drop(self.alters(table)));
-                self.over(table.as_ref(), DataRetention::Rows, |walk| {
-                    policy.qual.children(walk);
-                    policy.with_check.children(walk);
-                });
+impl ScriptEffects {
+    /// Returns true if a statement alters an index, and records its name. The snapshot does not
+    /// include indexes.
+    pub(crate) fn is_index(
+        &self,
+        kind: pb::ObjectType,
+        relation: Option<&pb::RangeVar>,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+    ) -> bool {
+        let Some(relation) = relation.filter(|_| kind == pb::ObjectType::ObjectIndex) else {
+            return false;
+        };
+        collector.facts.defines.insert(relation.relname.clone());
+        // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
+        // be that of a relation in any schema.
+        let (schema, name) = (&relation.schemaname, &relation.relname);
+        qualify::refuse_numbered_temporary(collector, schema);
+        let may_be_another = match schema.as_str() {
+            "" => qualify::is_name_in_use(resolver, name, self),
+            _ => {
+                resolver.names.resolve(resolver.catalog, schema, name) != ResolvedRelation::Unknown
             }
-            Some(NodeEnum::AlterPolicyStmt(policy)) => {
-                self.kind(Kind::Alter);
-                let table = policy.table.clone();
-                self.over(table.as_ref(), DataRetention::Rows, |walk| {
-                    policy.qual.children(walk);
-                    policy.with_check.children(walk);
-                });
-            }
-            Some(NodeEnum::CreateTrigStmt(trigger)) => {
-                self.kind(Kind::Create);
-                self.facts.defines.insert(trigger.trigname.clone());
-                let table = trigger.relation.clone();
-                // A trigger changes the effect of everyone's writes to the table.
-                if table.as_ref().and_then(|table| self.mention_one(table)).is_some() {
-                    self.kind(Kind::Alter);
-                }
-                if let Some(other) = &trigger.constrrel {
-                    self.mention_one(other);
-                }
-                self.over(table.as_ref(), DataRetention::Rows, |walk| {
-                    trigger.when_clause.children(walk)
-                });
-                if let Some(table) = &table {
-                    self.trigger_compares(table, &trigger.funcname);
-                    self.defined_trigger(table);
-                }
-            }
-            Some(NodeEnum::RuleStmt(rule)) => {
-                self.kind(Kind::Create);
-                self.facts.defines.insert(rule.rulename.clone());
-                let table = rule.relation.clone();
-                let found = table.as_ref().and_then(|table| self.mention_one(table));
-                if found.is_some() {
-                    self.kind(Kind::Alter);
-                }
-                if let Some(found) = found
-                    && self.masks.is_none()
-                {
-                    // OLD and NEW are rows of a view, and so of its base relations.
-                    self.follow_view(&found);
-                }
-                self.over(table.as_ref(), DataRetention::Rows, |walk| {
-                    rule.where_clause.children(walk);
-                    for action in &mut rule.actions {
-                        walk.statement(action);
-                    }
-                });
-                self.definitions_change();
-            }
-            _ => {}
-        }
-        // A temporary table with triggers or rules runs code.
-        self.effect(SessionEffect::Names);
-        self.definitions_grow();
+        };
+        !may_be_another && self.made(schema, name, resolver).is_none()
     }
 }

@@ -5,23 +5,26 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::catalog_changes::is_relation;
 use crate::resolve::overlay::RowOrigin;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
-fn is_new(walk: &Analyzer<'_>, schema: &str, name: &str) -> bool {
-    if walk.names_changed || walk.definitions_changed {
+fn is_new(script: &ScriptEffects, schema: &str, name: &str, resolver: &NameResolver<'_>) -> bool {
+    if script.names_changed || script.definitions_changed {
         return false;
     }
-    match (walk.made(schema, name), walk.names.resolve(walk.catalog, schema, name)) {
+    match (
+        script.made(schema, name, resolver),
+        resolver.names.resolve(resolver.catalog, schema, name),
+    ) {
         (Some(made), _) => {
             made.content == RowOrigin::Own
-                && !walk.made.has_children
-                && super::temporary_relations::is_temporary(walk, schema, name)
+                && !script.made.has_children
+                && super::temporary_relations::is_temporary(script, schema, name, resolver)
         }
-        (None, ResolvedRelation::Temporary) => !walk.temporary_gone,
+        (None, ResolvedRelation::Temporary) => !script.temporary_gone,
         _ => false,
     }
 }
@@ -42,8 +45,12 @@ fn stays_within(command: &Node) -> bool {
 
 /// Returns true if `statement` is DDL whose only targets are temporary relations. Call it before the statement
 /// is analysed.
-pub(crate) fn are_targets(walk: &Analyzer<'_>, statement: &Node) -> bool {
-    all_targets(statement, |schema, name| is_new(walk, schema, name))
+pub(crate) fn are_targets(
+    script: &ScriptEffects,
+    statement: &Node,
+    resolver: &NameResolver<'_>,
+) -> bool {
+    all_targets(statement, |schema, name| is_new(script, schema, name, resolver))
 }
 
 /// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
@@ -93,17 +100,24 @@ pub(super) fn all_targets(statement: &Node, test: impl Fn(&str, &str) -> bool) -
 
 /// Records the results for a whole query string. The kinds change only now, because the analysis of implicit
 /// code depends on them.
-pub(crate) fn conclude(walk: &mut Analyzer<'_>, destroys_existing: bool) {
-    let kinds = &mut walk.facts.kinds;
+pub(crate) fn conclude(
+    script: &ScriptEffects,
+    destroys_existing: bool,
+    resolver: &NameResolver<'_>,
+    collector: &mut FactCollector,
+) {
+    let kinds = &mut collector.facts.kinds;
     if !destroys_existing && kinds.remove(&Kind::Alter) | kinds.remove(&Kind::Drop) {
         kinds.insert(Kind::AlterNew);
     }
-    if !walk.definitions_changed {
+    if !script.definitions_changed {
         let is_added = |(schema, name): &&(String, String)| {
             !["", "pg_temp"].contains(&schema.as_str())
-                && walk.catalog.base().relation(schema, name).is_none()
-                && walk.made(schema, name).is_some_and(|it| it.content == RowOrigin::Own)
+                && resolver.catalog.base().relation(schema, name).is_none()
+                && script
+                    .made(schema, name, resolver)
+                    .is_some_and(|it| it.content == RowOrigin::Own)
         };
-        walk.facts.defined.creates = walk.made.names().filter(is_added).cloned().collect();
+        collector.facts.defined.creates = script.made.names().filter(is_added).cloned().collect();
     }
 }

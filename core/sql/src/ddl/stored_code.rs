@@ -15,7 +15,7 @@ use writ_model::{Catalog, Function, StatementKind};
 use super::catalog_changes::is_relation;
 use super::definitions::range_parts;
 use super::statement_kinds::plain;
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_storable;
 use crate::resolve::search_path::{ResolvedRelation, schemas_of};
 use crate::routines::implicit_code::last_of;
@@ -38,33 +38,37 @@ pub(super) fn record<'a>(
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
 ) {
     // The facts come from the pass without masks.
-    let Some(statement) = node.node.as_mut().filter(|_| !walk.planning && walk.masks.is_none())
+    let Some(statement) =
+        node.node.as_mut().filter(|_| !walk.clause.planning && walk.rewriter.masks.is_none())
     else {
         return analyse(walk, node);
     };
-    let relation = match content(walk.catalog.base(), statement) {
+    let relation = match content(walk.resolver.catalog.base(), statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
-            walk.facts.defined.code.insert(code);
+            walk.collector.facts.defined.code.insert(code);
             return analyse(walk, node);
         }
         StoredContent::Expressions(relation) => relation,
     };
-    remove_own_sequences(walk, statement);
-    let copied = copied_functions(walk, statement);
+    remove_own_sequences(&walk.script, statement, &walk.resolver);
+    let copied = copied_functions(&walk.resolver, statement);
     // The analysis reports each function, type and view only once, so it starts without any.
-    let before =
-        (take(&mut walk.facts.functions), take(&mut walk.seen.types), take(&mut walk.views_seen));
+    let before = (
+        take(&mut walk.collector.facts.functions),
+        take(&mut walk.code.seen.types),
+        take(&mut walk.resolver.views_seen),
+    );
     analyse(walk, node);
-    let functions = replace(&mut walk.facts.functions, before.0);
-    let types = replace(&mut walk.seen.types, before.1);
-    walk.views_seen.extend(before.2);
-    let catalog = walk.catalog.base();
+    let functions = replace(&mut walk.collector.facts.functions, before.0);
+    let types = replace(&mut walk.code.seen.types, before.1);
+    walk.resolver.views_seen.extend(before.2);
+    let catalog = walk.resolver.catalog.base();
     let unlisted = functions.iter().chain(&copied).filter(|name| !is_listed(catalog, name));
     let unlisted = unlisted.chain(types.iter().filter(|name| type_has_code(catalog, name)));
-    walk.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
-    walk.facts.functions.extend(functions);
-    walk.seen.types.extend(types);
+    walk.collector.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
+    walk.collector.facts.functions.extend(functions);
+    walk.code.seen.types.extend(types);
 }
 
 fn content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
@@ -232,20 +236,21 @@ fn type_has_code(catalog: &Catalog, name: &str) -> bool {
 }
 
 /// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new table.
-fn copied_functions(walk: &Analyzer<'_>, statement: &NodeEnum) -> BTreeSet<String> {
+fn copied_functions(resolver: &NameResolver<'_>, statement: &NodeEnum) -> BTreeSet<String> {
     let NodeEnum::CreateStmt(create) = statement else { return BTreeSet::new() };
-    let catalog = walk.catalog;
+    let catalog = resolver.catalog;
     let parents = create.inh_relations.iter().filter(|_| create.partbound.is_none());
     let sources = parents.chain(&create.table_elts).filter_map(|node| match &node.node {
         Some(NodeEnum::RangeVar(parent)) => Some(parent),
         Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
         _ => None,
     });
-    let oids =
-        sources.filter_map(|it| match walk.names.resolve(catalog, &it.schemaname, &it.relname) {
+    let oids = sources.filter_map(|it| {
+        match resolver.names.resolve(catalog, &it.schemaname, &it.relname) {
             ResolvedRelation::Relation(found) => Some(found.oid),
             _ => None,
-        });
+        }
+    });
     oids.flat_map(|oid| catalog.hooks(oid))
         .filter(|hook| !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy))
         .filter_map(|hook| catalog.function_by_oid(hook.function))
@@ -255,7 +260,11 @@ fn copied_functions(walk: &Analyzer<'_>, statement: &NodeEnum) -> BTreeSet<Strin
 
 /// Removes the defaults that only call `nextval` on their column's own sequence, so that the
 /// analysis finds every other call of that function.
-fn remove_own_sequences(walk: &Analyzer<'_>, statement: &mut NodeEnum) {
+fn remove_own_sequences(
+    script: &ScriptEffects,
+    statement: &mut NodeEnum,
+    resolver: &NameResolver<'_>,
+) {
     let (table, elements) = match statement {
         NodeEnum::CreateStmt(it) => (&it.relation, &mut it.table_elts),
         NodeEnum::AlterTableStmt(it) => (&it.relation, &mut it.cmds),
@@ -263,7 +272,7 @@ fn remove_own_sequences(walk: &Analyzer<'_>, statement: &mut NodeEnum) {
     };
     let Some(table) = table else { return };
     let remove = |column: &str, default: &mut Option<Box<Node>>| {
-        default.take_if(|default| is_own_sequence(walk, table, column, default));
+        default.take_if(|default| is_own_sequence(script, table, column, default, resolver));
     };
     for element in elements {
         let definition = match element.node.as_mut() {
@@ -289,12 +298,15 @@ fn remove_own_sequences(walk: &Analyzer<'_>, statement: &mut NodeEnum) {
 /// Returns true if `default` is `nextval` of a sequence that the session has just created, or of the
 /// one that `serial` would create for this column.
 fn is_own_sequence(
-    walk: &Analyzer<'_>,
+    script: &ScriptEffects,
     table: &pb::RangeVar,
     column: &str,
     default: &Node,
+    resolver: &NameResolver<'_>,
 ) -> bool {
-    let Some(written) = nextval_argument(walk.catalog.base(), default) else { return false };
+    let Some(written) = nextval_argument(resolver.catalog.base(), default) else {
+        return false;
+    };
     // A qualified name has the syntax of a search path, with a dot for the comma.
     let parts = schemas_of(&written.replace('.', ",")).unwrap_or_default();
     let (schema, name) = match parts.as_slice() {
@@ -302,20 +314,20 @@ fn is_own_sequence(
         [schema, name] => (schema.as_str(), name),
         _ => return false,
     };
-    let resolve = |schema, name| walk.names.resolve(walk.catalog, schema, name);
+    let resolve = |schema, name| resolver.names.resolve(resolver.catalog, schema, name);
     match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {
         (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }
         // A sequence is dropped with its owner, and its name may then find another.
-        _ if (walk.dropped || walk.temporary_gone)
+        _ if (script.dropped || script.temporary_gone)
             && schema.is_empty()
-            && walk.catalog.relations().any(|it| it.name == *name) =>
+            && resolver.catalog.relations().any(|it| it.name == *name) =>
         {
             false
         }
         (ResolvedRelation::Temporary, _) => true,
-        (ResolvedRelation::Unknown, _) => walk.made(schema, name).is_some(),
+        (ResolvedRelation::Unknown, _) => script.made(schema, name, resolver).is_some(),
         (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,
     }
 }

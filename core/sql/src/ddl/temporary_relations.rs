@@ -6,20 +6,25 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
 use writ_model::facts::WriteExtent;
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::catalog_changes::is_relation;
 use crate::ddl::new_relations;
 use crate::resolve::overlay::RowOrigin;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
-pub(super) fn is_temporary(walk: &Analyzer<'_>, schema: &str, name: &str) -> bool {
+pub(super) fn is_temporary(
+    script: &ScriptEffects,
+    schema: &str,
+    name: &str,
+    resolver: &NameResolver<'_>,
+) -> bool {
     let is_made = || match schema {
-        "" => walk.made_schema(name).as_deref() == Some("pg_temp"),
+        "" => script.made_schema(name, resolver).as_deref() == Some("pg_temp"),
         schema => schema.starts_with("pg_temp"),
     };
-    match walk.names.resolve(walk.catalog, schema, name) {
-        _ if walk.names_changed || walk.definitions_changed => false,
+    match resolver.names.resolve(resolver.catalog, schema, name) {
+        _ if script.names_changed || script.definitions_changed => false,
         ResolvedRelation::Temporary => true,
         ResolvedRelation::Unknown => is_made(),
         ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
@@ -28,39 +33,44 @@ pub(super) fn is_temporary(walk: &Analyzer<'_>, schema: &str, name: &str) -> boo
 
 /// Returns true unless a DDL statement is known to leave permanent objects alone. A new relation is
 /// judged when its schema is known, in `Analyzer::define`.
-pub(super) fn changes_permanent(walk: &Analyzer<'_>, statement: &Node) -> bool {
+pub(super) fn changes_permanent(
+    script: &ScriptEffects,
+    statement: &Node,
+    resolver: &NameResolver<'_>,
+    clause: &ClauseContext,
+) -> bool {
     use NodeEnum as N;
     match &statement.node {
-        _ if walk.planning => false,
+        _ if clause.planning => false,
         Some(N::CreateStmt(_) | N::CreateTableAsStmt(_) | N::ViewStmt(_) | N::CreateSeqStmt(_)) => {
             false
         }
-        Some(N::DropStmt(drop)) if walk.drops_own(drop) => false,
-        _ => {
-            !new_relations::all_targets(statement, |schema, name| is_temporary(walk, schema, name))
-        }
+        Some(N::DropStmt(drop)) if script.drops_own(drop, resolver) => false,
+        _ => !new_relations::all_targets(statement, |schema, name| {
+            is_temporary(script, schema, name, resolver)
+        }),
     }
 }
 
 /// Makes the schemas of the defined objects show whether any of those is permanent. The pass that
 /// collects the schemas does not follow a query string's own changes, and does not know all DDL.
-pub(crate) fn correct_schemas(walk: &mut Analyzer<'_>) {
+pub(crate) fn correct_schemas(script: &ScriptEffects, collector: &mut FactCollector) {
     let temporary = Some("pg_temp".to_owned());
-    let schemas = &mut walk.facts.defined.schemas;
-    if walk.made.changes_permanent {
-        let has_unknown = walk.made.names().any(|(schema, _)| schema.is_empty());
+    let schemas = &mut collector.facts.defined.schemas;
+    if script.made.changes_permanent {
+        let has_unknown = script.made.names().any(|(schema, _)| schema.is_empty());
         if has_unknown || schemas.iter().all(|schema| *schema == temporary) {
             schemas.insert(None);
         }
-    } else if !walk.facts.kinds.contains(&Kind::Maintenance) && schemas.remove(&None) {
+    } else if !collector.facts.kinds.contains(&Kind::Maintenance) && schemas.remove(&None) {
         schemas.insert(temporary);
     }
 }
 
-impl Analyzer<'_> {
+impl ScriptEffects {
     /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
     /// This includes those that the query string created.
-    pub(crate) fn drops_own(&self, drop: &pb::DropStmt) -> bool {
+    pub(crate) fn drops_own(&self, drop: &pb::DropStmt, resolver: &NameResolver<'_>) -> bool {
         let is_index = drop.remove_type() == pb::ObjectType::ObjectIndex;
         let own = |object: &Node| {
             let Some(NodeEnum::List(list)) = &object.node else { return false };
@@ -70,13 +80,14 @@ impl Analyzer<'_> {
                 [schema, name] => (schema.as_str(), name),
                 _ => return false,
             };
-            match self.names.resolve(self.catalog, schema, name) {
+            match resolver.names.resolve(resolver.catalog, schema, name) {
                 ResolvedRelation::Temporary => true,
                 ResolvedRelation::Unknown if is_index => false,
                 ResolvedRelation::Unknown => {
-                    let made =
-                        self.made(schema, name).filter(|made| made.content == RowOrigin::Own);
-                    let place = self.made_schema(name);
+                    let made = self
+                        .made(schema, name, resolver)
+                        .filter(|made| made.content == RowOrigin::Own);
+                    let place = self.made_schema(name, resolver);
                     made.is_some() && place.as_deref() == Some("pg_temp")
                 }
                 ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
@@ -90,31 +101,42 @@ impl Analyzer<'_> {
     }
 
     /// Returns true if a write affects only the session's own rows, because the table is temporary.
-    pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
+    pub(crate) fn is_own(&self, relation: &pb::RangeVar, resolver: &NameResolver<'_>) -> bool {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         if self.names_changed || self.definitions_changed {
             return false;
         }
-        match (self.made(schema, name), self.names.resolve(self.catalog, schema, name)) {
+        match (
+            self.made(schema, name, resolver),
+            resolver.names.resolve(resolver.catalog, schema, name),
+        ) {
             (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
-                made.content == RowOrigin::Own && !made.hooked && is_temporary(self, schema, name)
+                made.content == RowOrigin::Own
+                    && !made.hooked
+                    && is_temporary(self, schema, name, resolver)
             }
-            (None, ResolvedRelation::Temporary) => !self.names.temp_active.contains(name),
+            (None, ResolvedRelation::Temporary) => !resolver.names.temp_active.contains(name),
             _ => false,
         }
     }
 
     /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records
     /// nothing, if any relation is not the session's own.
-    pub(crate) fn empties_own(&mut self, relations: &[Node]) -> bool {
+    pub(crate) fn empties_own(
+        &self,
+        relations: &[Node],
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) -> bool {
         let is_own = |relation: &Node| match &relation.node {
-            Some(NodeEnum::RangeVar(relation)) => self.is_own(relation),
+            Some(NodeEnum::RangeVar(relation)) => self.is_own(relation, resolver),
             _ => false,
         };
         let all_own = relations.iter().all(is_own);
         if all_own {
-            self.kind(Kind::Delete);
-            self.shown(WriteExtent::Bounded, 0);
+            collector.kind(Kind::Delete, clause);
+            collector.shown(WriteExtent::Bounded, 0, clause);
         }
         all_own
     }

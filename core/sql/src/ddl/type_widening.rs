@@ -5,7 +5,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::{Column, Relation};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{NameResolver, ScriptEffects};
 use crate::masking::mask_expressions::split_type;
 use crate::resolve::scope::family;
 use crate::syntax_tree::parse;
@@ -15,7 +15,7 @@ use crate::syntax_tree::parse;
 const INTEGERS: [(&str, &str); 3] = [("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")];
 const VARYING: &str = "character varying";
 
-impl Analyzer<'_> {
+impl ScriptEffects {
     /// Returns true if `definition` gives `column` a type that holds all of its current values
     /// unchanged.
     pub(crate) fn only_widens(
@@ -23,8 +23,9 @@ impl Analyzer<'_> {
         relation: &Relation,
         column: &Column,
         definition: Option<&Node>,
+        resolver: &NameResolver<'_>,
     ) -> bool {
-        if self.is_checked_by_users(relation) {
+        if resolver.is_checked_by_users(relation) {
             return false;
         }
         let Some(NodeEnum::ColumnDef(to)) = definition.and_then(|d| d.node.as_ref()) else {
@@ -32,23 +33,14 @@ impl Analyzer<'_> {
         };
         let Some(type_name) = &to.type_name else { return false };
         to.coll_clause.is_none()
-            && self.holds_all_of(&column.type_name, type_name)
+            && self.holds_all_of(&column.type_name, type_name, resolver)
             && to
                 .raw_default
                 .as_deref()
                 .is_none_or(|using| is_cast_of(using, &column.name, type_name))
     }
 
-    /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
-    /// generated columns or indexes.
-    fn is_checked_by_users(&self, relation: &Relation) -> bool {
-        let looks =
-            |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
-        let family = family(self.catalog, relation, false);
-        family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
-    }
-
-    fn holds_all_of(&self, from: &str, to: &pb::TypeName) -> bool {
+    fn holds_all_of(&self, from: &str, to: &pb::TypeName, resolver: &NameResolver<'_>) -> bool {
         if !to.array_bounds.is_empty() || to.setof || to.pct_type {
             return false;
         }
@@ -57,8 +49,8 @@ impl Analyzer<'_> {
             // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
             // new object.
             [name]
-                if !self.has_changed()
-                    && !self.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
+                if !self.has_changed(resolver)
+                    && !resolver.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
             {
                 name.clone()
             }
@@ -75,6 +67,17 @@ impl Analyzer<'_> {
             (from, to, []) => integer(from).zip(integer(to)).is_some_and(|(from, to)| from <= to),
             _ => false,
         }
+    }
+}
+
+impl NameResolver<'_> {
+    /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
+    /// generated columns or indexes.
+    fn is_checked_by_users(&self, relation: &Relation) -> bool {
+        let looks =
+            |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
+        let family = family(self.catalog, relation, false);
+        family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
     }
 }
 

@@ -8,7 +8,7 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{ColumnRef, Relation};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::masking::{mask, mask_expressions};
 use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, family};
 use crate::syntax_tree::parse;
@@ -71,19 +71,29 @@ struct EqualityFilter {
     condition: Node,
 }
 
-impl Analyzer<'_> {
+impl MaskRewriter<'_> {
     /// Moves the permitted equality filters from `condition` into the subselects of `from`.
-    pub(crate) fn match_filters(&self, condition: &mut Option<Box<Node>>, from: &mut [Node]) {
-        self.matching(condition, |matched| {
-            let mut places = from.iter_mut().filter_map(|item| subselect_of(item, &matched.alias));
-            match (places.next(), places.next()) {
-                (Some(place), None) => {
-                    add(place, matched.condition);
-                    true
+    pub(crate) fn match_filters(
+        &self,
+        condition: &mut Option<Box<Node>>,
+        from: &mut [Node],
+        resolver: &NameResolver<'_>,
+    ) {
+        self.matching(
+            condition,
+            |matched| {
+                let mut places =
+                    from.iter_mut().filter_map(|item| subselect_of(item, &matched.alias));
+                match (places.next(), places.next()) {
+                    (Some(place), None) => {
+                        add(place, matched.condition);
+                        true
+                    }
+                    _ => false,
                 }
-                _ => false,
-            }
-        });
+            },
+            resolver,
+        );
     }
 
     /// Removes the permitted equality filters on a write's target from `condition`. The caller must
@@ -92,15 +102,20 @@ impl Analyzer<'_> {
         &self,
         condition: &mut Option<Box<Node>>,
         target: &RangeEntry,
+        resolver: &NameResolver<'_>,
     ) -> Vec<Node> {
         let mut taken = Vec::new();
-        self.matching(condition, |matched| {
-            let own = matched.alias == target.alias;
-            if own {
-                taken.push(matched.condition);
-            }
-            own
-        });
+        self.matching(
+            condition,
+            |matched| {
+                let own = matched.alias == target.alias;
+                if own {
+                    taken.push(matched.condition);
+                }
+                own
+            },
+            resolver,
+        );
         taken
     }
 
@@ -110,17 +125,18 @@ impl Analyzer<'_> {
         &self,
         condition: &mut Option<Box<Node>>,
         mut take: impl FnMut(EqualityFilter) -> bool,
+        resolver: &NameResolver<'_>,
     ) {
         if !self.masks.is_some_and(writ_model::ColumnMasks::matches_any) {
             return;
         }
         let Some(whole) = condition.take() else { return };
         let mut parts = parts_of(*whole);
-        parts.retain(|part| !self.matched(part).is_some_and(&mut take));
+        parts.retain(|part| !self.matched(part, resolver).is_some_and(&mut take));
         *condition = together(parts);
     }
 
-    fn matched(&self, part: &Node) -> Option<EqualityFilter> {
+    fn matched(&self, part: &Node, resolver: &NameResolver<'_>) -> Option<EqualityFilter> {
         use pb::AExprKind as K;
         let Some(NodeEnum::AExpr(compared)) = &part.node else { return None };
         let names = parse::strings(&compared.name);
@@ -133,7 +149,7 @@ impl Analyzer<'_> {
         let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
         let turned = compared.kind() == K::AexprOp && is_fixed(left);
         let (column, value) = if turned { (right, left) } else { (left, right) };
-        let (entry, name, comparable) = self.matchable(column)?;
+        let (entry, name, comparable) = self.matchable(column, resolver)?;
         let alias = entry.alias.clone();
         // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
@@ -160,10 +176,14 @@ impl Analyzer<'_> {
 
     /// Returns the entry of this level and the real column that `node` refers to, if that column is
     /// masked and may be matched.
-    fn matchable(&self, node: &Node) -> Option<(&RangeEntry, String, &'static ComparableType)> {
+    fn matchable<'r>(
+        &self,
+        node: &Node,
+        resolver: &'r NameResolver<'_>,
+    ) -> Option<(&'r RangeEntry, String, &'static ComparableType)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
         let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
-        let entries = &self.levels.last()?.entries;
+        let entries = &resolver.levels.last()?.entries;
         let (entry, name) = match fields?[..] {
             [name] => {
                 let mut hits =
@@ -183,12 +203,18 @@ impl Analyzer<'_> {
             return None;
         }
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
-        let relation = self.catalog.relation(schema, name)?;
+        let relation = resolver.catalog.relation(schema, name)?;
         let comparable = comparable_type(&relation.column(&real)?.type_name)?;
-        self.may_match(relation, &real, *only).then_some((entry, real, comparable))
+        self.may_match(relation, &real, *only, resolver).then_some((entry, real, comparable))
     }
 
-    fn may_match(&self, relation: &Relation, column: &str, only: bool) -> bool {
+    fn may_match(
+        &self,
+        relation: &Relation,
+        column: &str,
+        only: bool,
+        resolver: &NameResolver<'_>,
+    ) -> bool {
         let Some(masks) = self.masks else { return false };
         let sanctioned = |member: &&Relation| {
             let masked = masks
@@ -202,8 +228,8 @@ impl Analyzer<'_> {
             !masked || masks.may_match(&reference)
         };
         relation.definition.is_none()
-            && mask::of(self.catalog, masks, relation, only).contains_key(column)
-            && family(self.catalog, relation, only).iter().all(sanctioned)
+            && mask::of(resolver.catalog, masks, relation, only).contains_key(column)
+            && family(resolver.catalog, relation, only).iter().all(sanctioned)
     }
 }
 

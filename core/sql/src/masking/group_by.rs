@@ -11,9 +11,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{Column, Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
-use crate::masking::mask;
-use crate::masking::mask::quoted;
+use crate::analyzer::{FactCollector, MaskRewriter, NameResolver};
+use crate::masking::mask::{self, quoted};
 use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::statements::dml::is_one;
 use crate::statements::tautologies::clauses;
@@ -24,20 +23,25 @@ use crate::syntax_tree::visitor::{Children, Visitor, descend};
 const UNGROUPABLE: [&str; 10] =
     ["json", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "txid_snapshot"];
 
-impl Analyzer<'_> {
+impl MaskRewriter<'_> {
     /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
-    pub(crate) fn group_dependents(&mut self, select: &mut pb::SelectStmt) {
+    pub(crate) fn group_dependents(
+        &mut self,
+        select: &mut pb::SelectStmt,
+        resolver: &mut NameResolver<'_>,
+        collector: &mut FactCollector,
+    ) {
         if self.masks.is_none() || select.group_clause.is_empty() {
             return;
         }
-        let Some(level) = self.levels.last().cloned() else { return };
+        let Some(level) = resolver.levels.last().cloned() else { return };
         let mut looked_through = 0;
         for entry in level.entries.iter().filter(|e| e.replaced) {
             let lists = select.group_clause.len() * (entry.cost() + select.target_list.len() / 8);
-            if !self.spend(lists + std::mem::take(&mut looked_through)) {
+            if !resolver.spend(lists + std::mem::take(&mut looked_through), collector, self) {
                 return;
             }
-            let Some(relation) = self.keyed(entry) else { continue };
+            let Some(relation) = resolver.keyed(entry) else { continue };
             let items = select.group_clause.iter().flat_map(listed);
             let grouped: BTreeSet<String> = items
                 .filter_map(|item| real(entry, grouped_by(item, select, &level.entries)?))
@@ -47,7 +51,7 @@ impl Analyzer<'_> {
                 grouped_by(item, select, &level.entries).is_some_and(|by| real(entry, by).is_some())
             };
             let in_sets = select.group_clause.iter().any(|item| is_in_set(item, &is_own));
-            if in_sets || !self.has_key_in(entry, relation, &grouped) {
+            if in_sets || !self.has_key_in(entry, relation, &grouped, resolver) {
                 continue;
             }
             let mut used =
@@ -75,12 +79,6 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns the table that an entry refers to, if it is a table.
-    fn keyed(&self, entry: &RangeEntry) -> Option<&Relation> {
-        let RangeSource::Relation { schema, name, .. } = &entry.source else { return None };
-        self.catalog.relation(schema, name).filter(|found| found.definition.is_none())
-    }
-
     /// Returns true if `grouped` contains the whole unmasked primary key, and the entry includes no
     /// rows of inheritance children.
     fn has_key_in(
@@ -88,24 +86,33 @@ impl Analyzer<'_> {
         entry: &RangeEntry,
         relation: &Relation,
         grouped: &BTreeSet<String>,
+        resolver: &NameResolver<'_>,
     ) -> bool {
         let Some(masks) = self.masks else { return false };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
         let partitioned = relation.kind == RelationKind::PartitionedTable;
-        if !only && !partitioned && !self.catalog.children(relation.oid).is_empty() {
+        if !only && !partitioned && !resolver.catalog.children(relation.oid).is_empty() {
             return false;
         }
-        let masked = mask::of(self.catalog, masks, relation, only);
+        let masked = mask::of(resolver.catalog, masks, relation, only);
         let holds = |number: &i16| {
             let column = relation.columns.iter().find(|c| c.number == *number);
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
         };
-        self.catalog.keys(relation.oid).any(|key| {
+        resolver.catalog.keys(relation.oid).any(|key| {
             key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
                 && !key.columns.is_empty()
                 && key.columns.iter().all(holds)
         })
+    }
+}
+
+impl NameResolver<'_> {
+    /// Returns the table that an entry refers to, if it is a table.
+    fn keyed(&self, entry: &RangeEntry) -> Option<&Relation> {
+        let RangeSource::Relation { schema, name, .. } = &entry.source else { return None };
+        self.catalog.relation(schema, name).filter(|found| found.definition.is_none())
     }
 }
 

@@ -7,18 +7,23 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{CodeTracker, NameResolver};
 use crate::lineage::{self, ViewExpansion};
 use crate::masking::mask;
 
-impl Analyzer<'_> {
+impl NameResolver<'_> {
     /// Returns true if reads of a materialized view must be refused.
     ///
     /// The view is readable only if every column that derives from a masked column is masked
     /// itself, and its set of rows does not depend on masked columns. Anything unknown causes a
     /// refusal (E2).
-    pub(crate) fn closed_store(&self, view: &Relation, masks: &ColumnMasks) -> bool {
-        let facts = self.facts_below(view);
+    pub(crate) fn closed_store(
+        &self,
+        view: &Relation,
+        masks: &ColumnMasks,
+        code: &CodeTracker,
+    ) -> bool {
+        let facts = self.facts_below(view, code);
         let definition = view.definition.as_deref();
         let lineage = definition
             .and_then(|d| lineage::of_definition(d, self.catalog.base(), ViewExpansion::All));
@@ -27,7 +32,9 @@ impl Analyzer<'_> {
         };
         let own = mask::of(self.catalog, masks, view, false);
         let is_masked = |source: &SourceColumn| {
-            let Some(relation) = self.catalog.relation_by_oid(source.relation) else { return true };
+            let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
+                return true;
+            };
             let masked = mask::of(self.catalog, masks, relation, false);
             relation
                 .columns
@@ -51,7 +58,9 @@ impl Analyzer<'_> {
         }
         // Reads that the lineage does not show, such as those in a function body.
         facts.reads.iter().any(|read| {
-            let Some(relation) = self.catalog.relation_by_oid(read.oid) else { return false };
+            let Some(relation) = self.catalog.relation_by_oid(read.oid) else {
+                return false;
+            };
             if relation.kind == RelationKind::MaterializedView {
                 // Its base relations are followed.
                 return false;

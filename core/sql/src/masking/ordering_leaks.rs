@@ -14,7 +14,7 @@ use writ_model::{
     Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
 };
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_system_schema;
 use crate::lineage;
 use crate::masking::mask;
@@ -24,9 +24,14 @@ use crate::syntax_tree::parse;
 /// The built-in trigger function that skips updates which do not change the row.
 const SUPPRESSING: &str = "suppress_redundant_updates_trigger";
 
-impl Analyzer<'_> {
-    fn compares(&mut self, relation: &Relation, columns: impl IntoIterator<Item = String>) {
-        if self.planning {
+impl FactCollector {
+    fn compares(
+        &mut self,
+        relation: &Relation,
+        columns: impl IntoIterator<Item = String>,
+        clause: &ClauseContext,
+    ) {
+        if clause.planning {
             return;
         }
         self.facts.compares.insert(RelationUse {
@@ -39,7 +44,12 @@ impl Analyzer<'_> {
     }
 
     /// Records the row order that a new index exposes.
-    pub(crate) fn index_order(&mut self, relation: &Relation, index: &pb::IndexStmt) {
+    pub(crate) fn index_order(
+        &mut self,
+        relation: &Relation,
+        index: &pb::IndexStmt,
+        clause: &ClauseContext,
+    ) {
         let column = |node: &Node| match &node.node {
             Some(NodeEnum::IndexElem(element)) => element.name.clone(),
             _ => String::new(),
@@ -47,14 +57,20 @@ impl Analyzer<'_> {
         let params = index.index_params.iter().chain(&index.index_including_params);
         let columns: BTreeSet<String> = params.map(column).collect();
         if columns.len() > 1 || index.where_clause.is_some() {
-            self.compares(relation, columns);
+            self.compares(relation, columns, clause);
         }
     }
 
     /// Records the row order that CLUSTER exposes: by the primary key if that index is named,
     /// otherwise by any column.
-    pub(crate) fn cluster_order(&mut self, relation: &Relation, index: &str) {
-        let catalog = self.catalog;
+    pub(crate) fn cluster_order(
+        &mut self,
+        relation: &Relation,
+        index: &str,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        let catalog = resolver.catalog;
         let primary = catalog.keys(relation.oid).find(|key| {
             key.relation == relation.oid
                 && key.kind == RelationConstraintKind::Primary
@@ -62,7 +78,7 @@ impl Analyzer<'_> {
         });
         let by = |number: i16| primary.is_none_or(|key| key.columns.contains(&number));
         let columns = relation.columns.iter().filter(|c| by(c.number)).map(|c| c.name.clone());
-        self.compares(relation, columns);
+        self.compares(relation, columns, clause);
     }
 
     /// Records that the rows of any relation may be reordered.
@@ -78,27 +94,39 @@ impl Analyzer<'_> {
     }
 
     /// Records a new trigger that calls a built-in function.
-    pub(crate) fn trigger_compares(&mut self, relation: &pb::RangeVar, function: &[Node]) {
+    pub(crate) fn trigger_compares(
+        &mut self,
+        relation: &pb::RangeVar,
+        function: &[Node],
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) {
         let name = parse::strings(function);
         let Some(last) = name.last() else { return };
-        let catalog = self.catalog;
+        let catalog = resolver.catalog;
         let mut own = catalog.functions_named(last).filter(|f| is_system_schema(&f.schema));
         if last != SUPPRESSING && own.next().is_none() {
             return;
         }
-        if let Some(found) = self.mention_one(relation) {
-            self.compares(&found, all_columns(Some(&found)));
+        if let Some(found) = self.mention_one(relation, resolver, script, clause) {
+            self.compares(&found, all_columns(Some(&found)), clause);
         }
     }
 }
 
 /// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows whether they matched.
-pub(crate) fn note_refresh(walk: &mut Analyzer<'_>, view: &Relation) {
-    let catalog = walk.catalog.base();
+pub(crate) fn note_refresh(
+    collector: &mut FactCollector,
+    view: &Relation,
+    resolver: &NameResolver<'_>,
+    clause: &ClauseContext,
+) {
+    let catalog = resolver.catalog.base();
     let traced = || {
         lineage::of_definition(view.definition.as_deref()?, catalog, lineage::ViewExpansion::All)
     };
-    let Ok(Some((_, below))) = parse::on_large_stack(traced) else { return walk.any_order() };
+    let Ok(Some((_, below))) = parse::on_large_stack(traced) else { return collector.any_order() };
     for (_, source) in below
         .uses
         .iter()
@@ -106,7 +134,7 @@ pub(crate) fn note_refresh(walk: &mut Analyzer<'_>, view: &Relation) {
     {
         if let Some(relation) = catalog.relation_by_oid(source.relation) {
             let columns = relation.columns.iter().filter(|it| it.number == source.column);
-            walk.compares(relation, columns.map(|it| it.name.clone()));
+            collector.compares(relation, columns.map(|it| it.name.clone()), clause);
         }
     }
 }

@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, DmlAnalyzer};
 use crate::masking::mask_write_back::omission;
 use crate::masking::{client_values, equality_filters, mask_expressions};
 use crate::resolve::scope::{RangeEntry, RangeSource};
@@ -61,7 +61,7 @@ impl PassThroughParts<'_> {
     }
 }
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
     /// Analyses the SET list of a write, and protects its masked columns from write-back. `with` is the
     /// write's WITH clause.
     pub(crate) fn assignments(
@@ -79,7 +79,7 @@ impl Analyzer<'_> {
                 aside.push(std::mem::replace(node, nothing));
             }
         });
-        targets.iter_mut().for_each(|target| target.children(self));
+        targets.iter_mut().for_each(|target| target.children(self.walk));
         let mut aside = aside.into_iter();
         self.each_own_part(targets, relation, &mut |node, _| {
             let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == ASIDE);
@@ -88,8 +88,8 @@ impl Analyzer<'_> {
             }
         });
         let Some(relation) = relation else { return };
-        if self.masks.is_some_and(ColumnMasks::is_restricted) {
-            return omission::omit_masks(self, targets, (relation, entry), with);
+        if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_restricted) {
+            return omission::omit_masks(self.walk, targets, (relation, entry), with);
         }
         let masked = self.masks_of_target(relation);
         self.keep_masked(targets, (relation, entry), &masked);
@@ -98,13 +98,16 @@ impl Analyzer<'_> {
     /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
     /// already reveals NULLs.
     pub(crate) fn tests_what_is_shown(&mut self, test: &pb::NullTest) -> bool {
+        let Analyzer { resolver, rewriter, .. } = self.walk;
         // A constant mask does not show NULL.
-        let masks = self.masks.filter(|masks| !masks.is_restricted());
+        let masks = rewriter.masks.filter(|masks| !masks.is_restricted());
         let (Some(_), Some(tested)) = (masks, test.arg.as_deref()) else { return false };
-        let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+        let entries = resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
         let Some(target) = entries.iter().find(|entry| entry.target) else { return false };
         let RangeSource::Relation { schema, name, .. } = &target.source else { return false };
-        let Some(relation) = self.catalog.relation(schema, name) else { return false };
+        let Some(relation) = resolver.catalog.relation(schema, name) else {
+            return false;
+        };
         let masked = self.masks_of_target(relation);
         let shown = |column: &&Column| {
             masked.get(&column.name).is_some_and(|mask| shows_null(column, mask))

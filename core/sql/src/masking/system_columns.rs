@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{DmlAnalyzer, FactCollector, MaskRewriter, NameResolver};
 use crate::resolve::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
@@ -63,7 +63,23 @@ fn merges(item: &Node) -> bool {
     }
 }
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
+    /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
+    /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
+    pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
+        let mut asked = SystemColumnFinder::default();
+        if let Some(condition) =
+            condition.filter(|_| self.walk.rewriter.masks.is_some() && !items.is_empty())
+        {
+            asked.node(condition);
+        }
+        let around = std::mem::replace(&mut self.walk.rewriter.places, asked.0);
+        items.iter_mut().for_each(|item| self.walk.range(item));
+        self.walk.rewriter.places = around;
+    }
+}
+
+impl MaskRewriter<'_> {
     /// Records the system columns that a query needs from the relations in its FROM clause. Returns
     /// those of the enclosing query.
     pub(crate) fn ask_places(&mut self, select: &mut pb::SelectStmt) -> Vec<&'static str> {
@@ -74,28 +90,21 @@ impl Analyzer<'_> {
         std::mem::replace(&mut self.places, asked.0)
     }
 
-    /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
-    /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
-    pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
-        let mut asked = SystemColumnFinder::default();
-        if let Some(condition) = condition.filter(|_| self.masks.is_some() && !items.is_empty()) {
-            asked.node(condition);
-        }
-        let around = std::mem::replace(&mut self.places, asked.0);
-        items.iter_mut().for_each(|item| self.range(item));
-        self.places = around;
-    }
-
     /// Expands each `*` that would otherwise include the added system columns.
-    pub(crate) fn write_out_stars(&mut self, select: &mut pb::SelectStmt) {
-        let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+    pub(crate) fn write_out_stars(
+        &mut self,
+        select: &mut pb::SelectStmt,
+        resolver: &mut NameResolver<'_>,
+        collector: &mut FactCollector,
+    ) {
+        let entries = resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
         if entries.iter().all(|entry| entry.places.is_empty()) {
             return;
         }
         let merged = select.from_clause.iter().any(merges);
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let covered = match star_of(&target).filter(|_| self.afford()) {
+            let covered = match star_of(&target).filter(|_| resolver.afford(collector, self)) {
                 None => Vec::new(),
                 Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),
                 Some(Some(alias)) => entries.iter().filter(|e| e.alias == alias).cloned().collect(),
@@ -104,7 +113,11 @@ impl Analyzer<'_> {
                 list.push(target);
                 continue;
             }
-            if !self.spend(covered.iter().map(|entry| entry.width() * WRITTEN_COLUMN_COST).sum()) {
+            if !resolver.spend(
+                covered.iter().map(|entry| entry.width() * WRITTEN_COLUMN_COST).sum(),
+                collector,
+                self,
+            ) {
                 list.push(target);
                 continue;
             }

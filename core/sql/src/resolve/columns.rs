@@ -15,7 +15,9 @@ use std::rc::Rc;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
-use crate::analyzer::{Analyzer, COMPARISONS_MAX};
+use crate::analyzer::{
+    Analyzer, COMPARISONS_MAX, ClauseContext, FactCollector, MaskRewriter, NameResolver,
+};
 use crate::masking::mask;
 use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
 use crate::syntax_tree::parse;
@@ -48,7 +50,7 @@ struct ColumnMatches {
 impl Analyzer<'_> {
     /// Resolves a column reference in an expression.
     pub(crate) fn column(&mut self, column: &mut pb::ColumnRef) {
-        if !self.afford() {
+        if !self.resolver.afford(&mut self.collector, &mut self.rewriter) {
             return;
         }
         let fields = parse::strings(&column.fields);
@@ -59,15 +61,17 @@ impl Analyzer<'_> {
             [] => self.unqualified(column, last),
             [.., table] => {
                 let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
-                let entries = self.entries_named(schema.map(String::as_str), table);
+                let entries = self.resolver.entries_named(schema.map(String::as_str), table);
                 let Some(nearest) = entries.likely.first() else {
-                    return self.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
+                    return self.collector.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
                 self.qualified(&entries, (!star).then_some(last), &fields);
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
-                    if self.find_entries(None, table).0.all().count() != entries.all().count() {
-                        self.refuse(format!(
+                    if self.resolver.find_entries(None, table).0.all().count()
+                        != entries.all().count()
+                    {
+                        self.rewriter.refuse(format!(
                             "table name {table} is ambiguous; give one of the tables an alias"
                         ));
                     }
@@ -77,34 +81,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Charges the budget for comparing one name with all entries in scope. Returns false if the
-    /// budget is exhausted.
-    pub(crate) fn afford(&mut self) -> bool {
-        let level = |level: &crate::resolve::scope::QueryLevel| {
-            1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
-        };
-        self.spend(self.levels.iter().map(level).sum())
-    }
-
-    /// Charges `work` to the query string's budget. Call it before any work that grows faster than
-    /// the input. Returns false, and marks the statement as opaque, if the budget is exhausted.
-    pub(crate) fn spend(&mut self, work: usize) -> bool {
-        self.comparisons = self.comparisons.saturating_add(work);
-        let affordable = self.comparisons <= COMPARISONS_MAX;
-        if !affordable {
-            let reason =
-                OpaqueReason::Limit("too many column references across too many relations".into());
-            if self.masks.is_some() {
-                // E3: the skipped work may have applied a mask.
-                self.refusal.get_or_insert_with(|| reason.clone());
-            }
-            self.opaque(reason);
-        }
-        affordable
-    }
-
     fn star(&mut self) {
-        let Some(level) = self.levels.last() else { return };
+        let Some(level) = self.resolver.levels.last() else { return };
         for entry in level.entries.clone().iter().filter(|e| e.unqualified) {
             self.read_row(entry);
         }
@@ -115,7 +93,8 @@ impl Analyzer<'_> {
         let Some(nearest) = entries.likely.first() else { return };
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
-        let variables = self.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
+        let variables =
+            self.resolver.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
         let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
         let may_call = !entries.all().all(is_variable);
         let is_function = name.is_some_and(|name| {
@@ -124,7 +103,10 @@ impl Analyzer<'_> {
         let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
         let shadowed = entries.shadowed.iter();
         let counted: Vec<&Rc<RangeEntry>> = shadowed
-            .filter(|e| self.counts_all_meanings || (self.masks.is_some() && !is_trusted(e)))
+            .filter(|e| {
+                self.resolver.counts_all_meanings
+                    || (self.rewriter.masks.is_some() && !is_trusted(e))
+            })
             .collect();
         for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
             match name.map(|name| entry.hit(name)) {
@@ -133,8 +115,17 @@ impl Analyzer<'_> {
                     self.read_column(entry, &column, (at == 0).then_some(written));
                 }
                 Some(ColumnLookup::Maybe | ColumnLookup::Derived) => {}
-                Some(ColumnLookup::System(column)) if !is_function && !self.is_type(&column) => {
-                    self.system_column(entry, &column, at == 0);
+                Some(ColumnLookup::System(column))
+                    if !is_function && !self.resolver.is_type(&column) =>
+                {
+                    self.resolver.system_column(
+                        entry,
+                        &column,
+                        at == 0,
+                        &mut self.collector,
+                        &mut self.rewriter,
+                        &self.clause,
+                    );
                 }
                 // A function of the whole row, or a cast of it.
                 Some(ColumnLookup::System(_) | ColumnLookup::None) => self.read_entry(entry, None),
@@ -143,7 +134,7 @@ impl Analyzer<'_> {
         let lacks =
             |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == ColumnLookup::None);
         if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
-            self.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
+            self.collector.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
     }
 
@@ -162,7 +153,7 @@ impl Analyzer<'_> {
     /// Records a use of the whole row as one value.
     fn read_row(&mut self, entry: &RangeEntry) {
         if !entry.places.is_empty() {
-            self.refuse(
+            self.rewriter.refuse(
                 "system columns cannot be combined with a whole-row reference to a masked relation",
             );
         }
@@ -172,10 +163,10 @@ impl Analyzer<'_> {
     /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
     /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
     fn read_column(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
-        if let (true, Some(written)) = (self.returning && entry.target, nearest)
-            && let Some(masked) = self.masked_value(entry, column, written)
+        if let (true, Some(written)) = (self.clause.returning && entry.target, nearest)
+            && let Some(masked) = self.resolver.masked_value(entry, column, written, &self.rewriter)
         {
-            self.replacement = Some(masked);
+            self.rewriter.replacement = Some(masked);
             let shown = RangeEntry { target: false, ..entry.clone() };
             self.read_entry(&shown, Some(column));
             return;
@@ -183,13 +174,128 @@ impl Analyzer<'_> {
         self.read_entry(entry, Some(column));
     }
 
+    /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
+    fn unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
+        let Self { resolver, collector, rewriter, .. } = self;
+        let columns = resolver.columns_named(name);
+        let mut rows = resolver.find_entries(None, name).0;
+        // An entry's own column of that name always takes precedence over its whole row.
+        let has_column = |e: &Rc<RangeEntry>| {
+            let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
+            e.unqualified && is_listed && matches!(e.hit(name), ColumnLookup::Column(_))
+        };
+        rows.likely.retain(|entry| !has_column(entry));
+        rows.shadowed.retain(|entry| !has_column(entry));
+        if columns.is_column {
+            rows.shadowed.append(&mut rows.likely);
+        } else if !rows.likely.is_empty() {
+            resolver.entry(None, name);
+        } else if columns.entries.likely.is_empty() && !columns.may_be_other {
+            collector.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
+        }
+        let exposes_target = rewriter.masks.is_some()
+            && (rows.shadowed.iter().any(|entry| resolver.is_masked_target(entry, None, rewriter))
+                || columns
+                    .entries
+                    .shadowed
+                    .iter()
+                    .any(|e| resolver.is_masked_target(e, Some(name), rewriter)));
+        let counts_shadowed = self.resolver.counts_all_meanings
+            || (exposes_target && !self.pin(reference, &columns, name));
+        let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
+            let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
+            matches.likely.iter().chain(shadowed).cloned().collect()
+        };
+        for (at, entry) in counted(&columns.entries).iter().enumerate() {
+            match entry.hit(name) {
+                ColumnLookup::Column(column) => {
+                    self.read_column(entry, &column, (at == 0).then_some(&[name.to_owned()]));
+                }
+                ColumnLookup::System(column) => self.resolver.system_column(
+                    entry,
+                    &column,
+                    at == 0,
+                    &mut self.collector,
+                    &mut self.rewriter,
+                    &self.clause,
+                ),
+                ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
+            }
+        }
+        for entry in counted(&rows) {
+            self.read_row(&entry);
+        }
+    }
+
+    /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
+    fn pin(&mut self, reference: &mut pb::ColumnRef, columns: &ColumnMatches, name: &str) -> bool {
+        let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
+            return false;
+        };
+        // The rewrite wrote this entry's select list, so the column is there.
+        if entry.replaced {
+            return true;
+        }
+        let namesakes = self.resolver.find_entries(None, &entry.alias).0;
+        let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
+        let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
+        let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
+        if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
+            return false;
+        }
+        // If the column is missing after all, PostgreSQL reads the qualified name as a call.
+        self.attribute_call(name);
+        let alias = pb::String { sval: entry.alias.clone() };
+        reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
+        self.rewriter.is_changed = true;
+        true
+    }
+}
+
+impl NameResolver<'_> {
+    /// Charges the budget for comparing one name with all entries in scope. Returns false if the
+    /// budget is exhausted.
+    pub(crate) fn afford(
+        &mut self,
+        collector: &mut FactCollector,
+        rewriter: &mut MaskRewriter<'_>,
+    ) -> bool {
+        let level = |level: &crate::resolve::scope::QueryLevel| {
+            1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
+        };
+        self.spend(self.levels.iter().map(level).sum(), collector, rewriter)
+    }
+
+    /// Charges `work` to the query string's budget. Call it before any work that grows faster than
+    /// the input. Returns false, and marks the statement as opaque, if the budget is exhausted.
+    pub(crate) fn spend(
+        &mut self,
+        work: usize,
+        collector: &mut FactCollector,
+        rewriter: &mut MaskRewriter<'_>,
+    ) -> bool {
+        self.comparisons = self.comparisons.saturating_add(work);
+        let affordable = self.comparisons <= COMPARISONS_MAX;
+        if !affordable {
+            let reason =
+                OpaqueReason::Limit("too many column references across too many relations".into());
+            if rewriter.masks.is_some() {
+                // E3: the skipped work may have applied a mask.
+                rewriter.refusal.get_or_insert_with(|| reason.clone());
+            }
+            collector.opaque(reason);
+        }
+        affordable
+    }
+
     fn masked_value(
         &self,
         entry: &RangeEntry,
         column: &str,
         written: &[String],
+        rewriter: &MaskRewriter<'_>,
     ) -> Option<NodeEnum> {
-        let masks = self.masks?;
+        let masks = rewriter.masks?;
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = self.catalog.relation(schema, name)?;
         if relation.definition.is_some() {
@@ -202,62 +308,29 @@ impl Analyzer<'_> {
         }
     }
 
-    fn system_column(&mut self, entry: &RangeEntry, column: &str, is_nearest: bool) {
+    fn system_column(
+        &self,
+        entry: &RangeEntry,
+        column: &str,
+        is_nearest: bool,
+        collector: &mut FactCollector,
+        rewriter: &mut MaskRewriter<'_>,
+        clause: &ClauseContext,
+    ) {
         // PostgreSQL requires the SELECT privilege here, even on the target of a write.
         if let RangeSource::Relation { schema, name, only, .. } = &entry.source
             && let Some(relation) = self.catalog.relation(schema, name)
         {
-            self.read(relation, &[], *only);
+            collector.read(relation, &[], *only, self, clause);
         }
         match entry.oid {
             _ if !is_nearest => {}
-            Some(oid) if column == "tableoid" => self.replacement = mask::oid(oid),
+            Some(oid) if column == "tableoid" => rewriter.replacement = mask::oid(oid),
             _ if entry.places.contains(&column) => {}
             _ if entry.replaced => {
-                self.refuse(format!("{column}: a masked relation has no system columns"));
+                rewriter.refuse(format!("{column}: a masked relation has no system columns"));
             }
             _ => {}
-        }
-    }
-
-    /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
-    fn unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
-        let columns = self.columns_named(name);
-        let mut rows = self.find_entries(None, name).0;
-        // An entry's own column of that name always takes precedence over its whole row.
-        let has_column = |e: &Rc<RangeEntry>| {
-            let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
-            e.unqualified && is_listed && matches!(e.hit(name), ColumnLookup::Column(_))
-        };
-        rows.likely.retain(|entry| !has_column(entry));
-        rows.shadowed.retain(|entry| !has_column(entry));
-        if columns.is_column {
-            rows.shadowed.append(&mut rows.likely);
-        } else if !rows.likely.is_empty() {
-            self.entry(None, name);
-        } else if columns.entries.likely.is_empty() && !columns.may_be_other {
-            self.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
-        }
-        let exposes_target = self.masks.is_some()
-            && (rows.shadowed.iter().any(|entry| self.is_masked_target(entry, None))
-                || columns.entries.shadowed.iter().any(|e| self.is_masked_target(e, Some(name))));
-        let counts_shadowed =
-            self.counts_all_meanings || (exposes_target && !self.pin(reference, &columns, name));
-        let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
-            let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
-            matches.likely.iter().chain(shadowed).cloned().collect()
-        };
-        for (at, entry) in counted(&columns.entries).iter().enumerate() {
-            match entry.hit(name) {
-                ColumnLookup::Column(column) => {
-                    self.read_column(entry, &column, (at == 0).then_some(&[name.to_owned()]));
-                }
-                ColumnLookup::System(column) => self.system_column(entry, &column, at == 0),
-                ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
-            }
-        }
-        for entry in counted(&rows) {
-            self.read_row(&entry);
         }
     }
 
@@ -291,8 +364,13 @@ impl Analyzer<'_> {
     }
 
     /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.
-    fn is_masked_target(&self, entry: &RangeEntry, column: Option<&str>) -> bool {
-        let (Some(masks), true) = (self.masks, entry.target) else { return false };
+    fn is_masked_target(
+        &self,
+        entry: &RangeEntry,
+        column: Option<&str>,
+        rewriter: &MaskRewriter<'_>,
+    ) -> bool {
+        let (Some(masks), true) = (rewriter.masks, entry.target) else { return false };
         let RangeSource::Relation { schema, name, .. } = &entry.source else { return false };
         let Some(relation) = self.catalog.relation(schema, name) else { return false };
         let masked = mask::of(self.catalog, masks, relation, false);
@@ -302,30 +380,6 @@ impl Analyzer<'_> {
                 Some(_) => false,
                 None => !masked.is_empty(),
             }
-    }
-
-    /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
-    fn pin(&mut self, reference: &mut pb::ColumnRef, columns: &ColumnMatches, name: &str) -> bool {
-        let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
-            return false;
-        };
-        // The rewrite wrote this entry's select list, so the column is there.
-        if entry.replaced {
-            return true;
-        }
-        let namesakes = self.find_entries(None, &entry.alias).0;
-        let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
-        let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
-        let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
-        if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
-            return false;
-        }
-        // If the column is missing after all, PostgreSQL reads the qualified name as a call.
-        self.attribute_call(name);
-        let alias = pb::String { sval: entry.alias.clone() };
-        reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
-        self.is_changed = true;
-        true
     }
 
     /// Returns the entry whose whole row `name` is, if the name has no other meaning that is known.

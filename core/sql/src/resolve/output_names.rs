@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, NameResolver};
 use crate::resolve::scope::ColumnLookup;
 use crate::statements::dml::is_one;
 use crate::syntax_tree::parse;
@@ -73,7 +73,7 @@ impl Analyzer<'_> {
             match bare(item) {
                 Some(name) if outputs.contains(name) => {
                     if let Some(NodeEnum::SortBy(sort)) = &item.node {
-                        self.operator(&sort.use_op);
+                        self.implicit().operator(&sort.use_op);
                     }
                 }
                 Some(_) => self.outputs(|walk| walk.node(item)),
@@ -98,15 +98,17 @@ impl Analyzer<'_> {
                 continue;
             }
             match bare(item) {
-                Some(_) if !self.afford() => {}
-                Some(name) if self.is_here(name) => item.children(self),
-                Some(name) if outputs.contains(name) && !self.may_be_here(name) => {}
+                Some(_) if !self.resolver.afford(&mut self.collector, &mut self.rewriter) => {}
+                Some(name) if self.resolver.is_here(name) => item.children(self),
+                Some(name) if outputs.contains(name) && !self.resolver.may_be_here(name) => {}
                 Some(_) => self.outputs(|walk| walk.node(item)),
                 None => item.children(self),
             }
         }
     }
+}
 
+impl NameResolver<'_> {
     fn is_here(&self, name: &str) -> bool {
         let sure = |hit| {
             matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived)

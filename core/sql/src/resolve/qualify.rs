@@ -11,7 +11,7 @@ use std::ops::Range;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::catalog_changes::is_relation;
 use crate::masking::mask::quoted;
 use crate::resolve::search_path::ResolvedRelation;
@@ -138,48 +138,65 @@ fn listed_names(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
 
 /// Returns true if the current statement is the client's own SQL, and its names resolve as the
 /// analysis assumes. If they may not, the statement is opaque.
-fn can_qualify(walk: &Analyzer<'_>) -> bool {
-    !walk.in_view() && !walk.in_body && !walk.names_changed && !walk.definitions_changed
+fn can_qualify(
+    resolver: &NameResolver<'_>,
+    script: &ScriptEffects,
+    clause: &ClauseContext,
+) -> bool {
+    !resolver.in_view() && !clause.in_body && !script.names_changed && !script.definitions_changed
 }
 
 /// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
 /// changed the search path.
-pub(crate) fn is_path_unsure(walk: &Analyzer<'_>) -> bool {
-    walk.catalog.base().may_set_path_unseen() && !walk.names.hints.has_own_path
+pub(crate) fn is_path_unsure(resolver: &NameResolver<'_>) -> bool {
+    resolver.catalog.base().may_set_path_unseen() && !resolver.names.hints.has_own_path
 }
 
 /// Records that the name at `location` is in `schema`, unless that is empty.
-pub(crate) fn at(walk: &mut Analyzer<'_>, location: i32, schema: &str) {
+pub(crate) fn at(
+    resolver: &mut NameResolver<'_>,
+    location: i32,
+    schema: &str,
+    script: &ScriptEffects,
+    clause: &ClauseContext,
+) {
     if let Ok(location) = usize::try_from(location)
         && !schema.is_empty()
-        && can_qualify(walk)
+        && can_qualify(resolver, script, clause)
     {
-        walk.qualified.names.insert(location, schema.to_owned());
+        resolver.qualified.names.insert(location, schema.to_owned());
     }
 }
 
 /// Marks the statement as opaque if `schema` is a numbered temporary schema, or looks like one. The
 /// analysis takes every such name for the session's own, but the server may find another or none.
-pub(crate) fn refuse_numbered_temporary(walk: &mut Analyzer<'_>, schema: &str) {
+pub(crate) fn refuse_numbered_temporary(collector: &mut FactCollector, schema: &str) {
     if schema.starts_with("pg_temp") && schema != "pg_temp" {
         let why = format!("{schema} may not be this session's temporary schema; write pg_temp");
-        walk.opaque(OpaqueReason::Session(why));
+        collector.opaque(OpaqueReason::Session(why));
     }
 }
 
 /// Returns true if a relation of any schema has this name, also a temporary or a new one.
-pub(crate) fn is_name_in_use(walk: &Analyzer<'_>, name: &str) -> bool {
-    walk.catalog.relations().any(|it| it.name == name)
-        || walk.names.temp_relations.iter().any(|it| it == name)
-        || walk.made.get("", name, None).is_some()
+pub(crate) fn is_name_in_use(
+    resolver: &NameResolver<'_>,
+    name: &str,
+    script: &ScriptEffects,
+) -> bool {
+    resolver.catalog.relations().any(|it| it.name == name)
+        || resolver.names.temp_relations.iter().any(|it| it == name)
+        || script.made.get("", name, None).is_some()
 }
 
 /// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
 pub(crate) fn listed_object(
-    walk: &mut Analyzer<'_>,
+    resolver: &mut NameResolver<'_>,
     index: usize,
     kind: pb::ObjectType,
     object: Option<&Node>,
+    script: &ScriptEffects,
+    collector: &mut FactCollector,
+    clause: &ClauseContext,
 ) -> Option<String> {
     use pb::ObjectType as T;
     let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return None };
@@ -193,7 +210,7 @@ pub(crate) fn listed_object(
     );
     let is_temporary = |name| {
         let name = parse::string(name).unwrap_or_default();
-        walk.names.resolve(walk.catalog, "", name) == ResolvedRelation::Temporary
+        resolver.names.resolve(resolver.catalog, "", name) == ResolvedRelation::Temporary
     };
     let name = match list.items.as_slice() {
         [name] if is_relation(kind) => name,
@@ -203,51 +220,62 @@ pub(crate) fn listed_object(
         _ => return None,
     };
     let name = parse::string(name).unwrap_or_default();
-    let found = walk.names.resolve(walk.catalog, "", name);
-    if found == ResolvedRelation::Temporary && walk.made("", name).is_some() {
-        walk.meaning_changed(name);
+    let found = resolver.names.resolve(resolver.catalog, "", name);
+    if found == ResolvedRelation::Temporary && script.made("", name, resolver).is_some() {
+        collector.meaning_changed(name);
     }
     // A name that means nothing now must not reach a relation that is outside the path.
     let is_elsewhere = found == ResolvedRelation::Unknown
-        && walk.made("", name).is_none()
-        && is_name_in_use(walk, name);
-    let schema = match walk.names.creation_schema() {
+        && script.made("", name, resolver).is_none()
+        && is_name_in_use(resolver, name, script);
+    let schema = match resolver.names.creation_schema() {
         "" if is_elsewhere => Some("pg_temp".to_owned()),
         first if is_elsewhere => Some(first.to_owned()),
-        _ => schema_of(walk, name, found),
+        _ => schema_of(resolver, name, found, script),
     };
-    let schema = schema.filter(|_| can_qualify(walk))?;
-    walk.qualified.listed.insert((walk.facts.statements, index), schema.clone());
+    let schema = schema.filter(|_| can_qualify(resolver, script, clause))?;
+    resolver.qualified.listed.insert((collector.facts.statements, index), schema.clone());
     Some(schema)
 }
 
 /// Qualifies a function name if another search path could find another function. Returns the
 /// functions that the call may still reach under such a path, because its overloads are in several schemas.
-pub(crate) fn function(walk: &mut Analyzer<'_>, name: &str, location: i32) -> Vec<u32> {
-    let catalog = walk.catalog;
-    let is_on_path = |schema: &str| walk.names.path().any(|it| it == schema);
+pub(crate) fn function(
+    resolver: &mut NameResolver<'_>,
+    name: &str,
+    location: i32,
+    script: &ScriptEffects,
+    clause: &ClauseContext,
+) -> Vec<u32> {
+    let catalog = resolver.catalog;
+    let is_on_path = |schema: &str| resolver.names.path().any(|it| it == schema);
     // PostgreSQL never looks for a function in a temporary schema.
     let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
     let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
     let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
-    if elsewhere.is_empty() || walk.in_view() || (walk.in_body && !is_path_unsure(walk)) {
+    if elsewhere.is_empty() || resolver.in_view() || (clause.in_body && !is_path_unsure(resolver)) {
         return Vec::new();
     }
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
     let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
-    if schemas.len() > 1 || !can_qualify(walk) {
+    if schemas.len() > 1 || !can_qualify(resolver, script, clause) {
         return elsewhere;
     }
     // A name that the catalog does not list on the path is a built-in, or it does not exist.
-    at(walk, location, schemas.first().unwrap_or(&"pg_catalog"));
+    at(resolver, location, schemas.first().unwrap_or(&"pg_catalog"), script, clause);
     Vec::new()
 }
 
 /// Returns the schema that an unqualified name resolved to. Returns `None` if it is unknown, or if
 /// an earlier statement may have given the name to a new relation.
-fn schema_of(walk: &Analyzer<'_>, name: &str, found: ResolvedRelation<'_>) -> Option<String> {
-    match (found, walk.made("", name)) {
-        (ResolvedRelation::Unknown, _) => walk.made_schema(name),
+fn schema_of(
+    resolver: &NameResolver<'_>,
+    name: &str,
+    found: ResolvedRelation<'_>,
+    script: &ScriptEffects,
+) -> Option<String> {
+    match (found, script.made("", name, resolver)) {
+        (ResolvedRelation::Unknown, _) => script.made_schema(name, resolver),
         (_, Some(_)) => None,
         (ResolvedRelation::Temporary, None) => Some("pg_temp".to_owned()),
         (ResolvedRelation::Relation(found), None) => Some(found.schema.clone()),
@@ -255,29 +283,36 @@ fn schema_of(walk: &Analyzer<'_>, name: &str, found: ResolvedRelation<'_>) -> Op
     }
 }
 
-impl Analyzer<'_> {
+impl NameResolver<'_> {
     /// Records the schema that a relation name resolved to.
-    pub(crate) fn settle_name(&mut self, relation: &pb::RangeVar, found: ResolvedRelation<'_>) {
+    pub(crate) fn settle_name(
+        &mut self,
+        relation: &pb::RangeVar,
+        found: ResolvedRelation<'_>,
+        script: &ScriptEffects,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
         if self.in_view() {
             return;
         }
         let name = &relation.relname;
         let is_qualified = !relation.schemaname.is_empty();
         if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
-            refuse_numbered_temporary(self, &relation.schemaname);
+            refuse_numbered_temporary(collector, &relation.schemaname);
         }
-        let schema = if is_qualified { None } else { schema_of(self, name, found) };
+        let schema = if is_qualified { None } else { schema_of(self, name, found, script) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
         self.qualified.temporary_uses += usize::from(is_temporary);
         let Some(schema) = schema else { return };
-        if !self.in_body {
-            return at(self, relation.location, &schema);
+        if !clause.in_body {
+            return at(self, relation.location, &schema, script, clause);
         }
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
         let count = self.catalog.base().relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
         if is_ambiguous && (is_temporary || !self.names.is_first(&schema) || is_path_unsure(self)) {
-            self.meaning_changed(name);
+            collector.meaning_changed(name);
         }
     }
 }

@@ -10,7 +10,10 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Relation, RelationKind};
 
-use crate::analyzer::{Analyzer, VIEW_DEPTH_MAX};
+use crate::analyzer::{
+    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
+    VIEW_DEPTH_MAX,
+};
 use crate::masking::mask;
 use crate::resolve::search_path::{NameContext, ResolvedRelation};
 use crate::statements::dml::all_columns;
@@ -33,34 +36,48 @@ impl ViewBase {
     }
 }
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
     /// Records the writes to the base relation that result from writing `columns` of a view.
     pub(crate) fn write_below(&mut self, view: &Relation, columns: &[String]) {
-        self.follow_view(view);
-        if self.too_deep {
+        self.walk.follow_view(view);
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        if resolver.too_deep {
             return;
         }
-        let Some(below) = self.below(view) else { return self.write_all_below(view) };
-        let named = if self.removing {
+        let Some(below) = resolver.below(view, script, collector, clause) else {
+            return self.walk.write_all_below(view);
+        };
+        let named = if clause.removing {
             all_columns(Some(&below.base))
         } else {
             below.columns_of(view, columns)
         };
-        self.view_depth += 1;
-        self.write(&below.base, &named, below.only);
-        self.view_depth -= 1;
+        resolver.view_depth += 1;
+        self.walk.write(&below.base, &named, below.only);
+        self.walk.resolver.view_depth -= 1;
     }
 
     /// Returns the masks of a write's target. For a view, these include the masks of its base
     /// columns.
     pub(crate) fn masks_of_target(&mut self, relation: &Relation) -> BTreeMap<String, ColumnMask> {
-        let Some(masks) = self.masks else { return BTreeMap::new() };
-        let mut found = mask::of(self.catalog, masks, relation, false);
-        let goes_on = relation.kind == RelationKind::View && self.view_depth < VIEW_DEPTH_MAX;
-        if let Some(below) = goes_on.then(|| self.below(relation)).flatten() {
-            self.view_depth += 1;
+        let Analyzer { resolver, rewriter, .. } = self.walk;
+        let Some(masks) = rewriter.masks else { return BTreeMap::new() };
+        let mut found = mask::of(resolver.catalog, masks, relation, false);
+        let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
+        if let Some(below) = goes_on
+            .then(|| {
+                self.walk.resolver.below(
+                    relation,
+                    &mut self.walk.script,
+                    &mut self.walk.collector,
+                    &self.walk.clause,
+                )
+            })
+            .flatten()
+        {
+            self.walk.resolver.view_depth += 1;
             let masked = self.masks_of_target(&below.base);
-            self.view_depth -= 1;
+            self.walk.resolver.view_depth -= 1;
             let made_of = below.columns.iter().map(|base| masked.get(base.as_ref()?));
             let named = relation.columns.iter().zip(made_of);
             found.extend(named.filter_map(|(c, mask)| Some((c.name.clone(), mask?.clone()))));
@@ -71,21 +88,33 @@ impl Analyzer<'_> {
     /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,
     /// and the view's row filter must not use masked columns.
     pub(crate) fn may_look_below(&mut self, view: &Relation, columns: &[String]) -> bool {
-        let Some(masks) = self.masks else { return true };
-        let Some(below) = self.below(view).filter(|below| below.base.definition.is_none()) else {
+        let Analyzer { resolver, script, collector, code, rewriter, clause, .. } = self.walk;
+        let Some(masks) = rewriter.masks else { return true };
+        let Some(below) = resolver
+            .below(view, script, collector, clause)
+            .filter(|below| below.base.definition.is_none())
+        else {
             return false;
         };
-        let masked = mask::of(self.catalog, masks, &below.base, false);
+        let masked = mask::of(resolver.catalog, masks, &below.base, false);
         let is_open = |name: &String| {
             let at = view.columns.iter().position(|column| column.name == *name);
             let base = at.and_then(|at| below.columns.get(at)?.as_ref());
             base.is_some_and(|base| !masked.contains_key(base))
         };
         columns.iter().all(is_open)
-            && rows_of(view).is_some_and(|rows| !self.view_reaches(&rows, masks))
+            && rows_of(view).is_some_and(|rows| !resolver.view_reaches(&rows, masks, code))
     }
+}
 
-    pub(crate) fn below(&mut self, view: &Relation) -> Option<ViewBase> {
+impl NameResolver<'_> {
+    pub(crate) fn below(
+        &mut self,
+        view: &Relation,
+        script: &mut ScriptEffects,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) -> Option<ViewBase> {
         let definition = view.definition.as_ref()?;
         limits::check(definition).ok()?;
         let select = parse::parse_query(definition).ok()?;
@@ -94,11 +123,11 @@ impl Analyzer<'_> {
         };
         let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
-        let changed = std::mem::replace(&mut self.names_changed, false);
+        let changed = std::mem::replace(&mut script.names_changed, false);
         self.view_depth += 1;
-        let found = self.resolve(from);
+        let found = collector.resolve(from, self, script, clause);
         self.view_depth -= 1;
-        self.names_changed = changed;
+        script.names_changed = changed;
         self.names = names;
         let ResolvedRelation::Relation(base) = found else { return None };
         let (_, renames) = alias_of(from.alias.as_ref());

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use pg_query::protobuf as pb;
 use writ_model::{ColumnMasks, OpaqueReason, Relation, StatementFacts};
 
-use crate::analyzer::{Analyzer, VIEW_DEPTH_MAX};
+use crate::analyzer::{Analyzer, CodeTracker, NameResolver, VIEW_DEPTH_MAX};
 use crate::masking::mask;
 use crate::resolve::search_path::NameContext;
 use crate::syntax_tree::parse;
@@ -14,37 +14,15 @@ use crate::syntax_tree::parse;
 const VIEW_EXPANSIONS_MAX: usize = 256;
 
 impl Analyzer<'_> {
-    /// Returns true if a view may expose masked columns of its base relations.
-    pub(crate) fn view_reaches(&self, view: &Relation, masks: &ColumnMasks) -> bool {
-        let facts = self.facts_below(view);
-        !facts.opaque.is_empty() || mask::touched(self.catalog, masks, &facts)
-    }
-
-    /// Analyses a view's definition. The result decides whether the view runs without a rewrite, so every name counts with all
-    /// of its possible meanings.
-    pub(crate) fn facts_below(&self, view: &Relation) -> StatementFacts {
-        let mut below = Analyzer::new(self.catalog, &self.names, None);
-        below.counts_all_meanings = true;
-        below.bodies.session.clone_from(&self.bodies.session);
-        below.follow_view(view);
-        below.settle();
-        let mut facts = below.into_facts();
-        if view.kind == writ_model::RelationKind::MaterializedView {
-            let more = self.read_when_filled(&facts);
-            facts.reads.extend(more);
-        }
-        facts
-    }
-
     /// Records the reads of a view's definition.
     pub(crate) fn follow_view(&mut self, view: &Relation) {
         let Some(definition) = &view.definition else { return };
         // System views are known. Their sensitive columns are listed in `system_catalogs`.
-        if view.is_system() || !self.views_seen.insert(view.oid) {
+        if view.is_system() || !self.resolver.views_seen.insert(view.oid) {
             return;
         }
         if let Err(reason) = self.expand_view(view, definition) {
-            self.opaque(reason);
+            self.collector.opaque(reason);
         }
     }
 
@@ -54,8 +32,9 @@ impl Analyzer<'_> {
         view: &Relation,
         definition: &str,
     ) -> Result<Box<pb::SelectStmt>, OpaqueReason> {
-        self.view_expansions += 1;
-        if self.view_depth >= VIEW_DEPTH_MAX || self.view_expansions > VIEW_EXPANSIONS_MAX {
+        let Self { resolver, script, code, .. } = self;
+        resolver.view_expansions += 1;
+        if resolver.view_depth >= VIEW_DEPTH_MAX || resolver.view_expansions > VIEW_EXPANSIONS_MAX {
             return Err(OpaqueReason::Limit(format!(
                 "view {} depends on too many other views",
                 view.name
@@ -63,27 +42,57 @@ impl Analyzer<'_> {
         }
         let levels = crate::syntax_tree::limits::check(definition)?;
         if !parse::fits_here(levels + crate::REWRITE_LEVELS) {
-            self.too_deep = true;
+            resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }
         let mut select = parse::parse_query(definition)?;
         // The definition's names do not follow the session's search path: see `resolve`.
         let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
-        let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
-        if self.bodies.session.is_none() {
-            self.bodies.session = Some(NameContext::clone(&names));
+        let names = std::mem::replace(&mut resolver.names, Cow::Owned(of_definition));
+        if code.bodies.session.is_none() {
+            code.bodies.session = Some(NameContext::clone(&names));
         }
-        let levels = std::mem::take(&mut self.levels);
-        let ctes = std::mem::take(&mut self.ctes);
-        let changed = std::mem::replace(&mut self.names_changed, false);
-        self.view_depth += 1;
+        let levels = std::mem::take(&mut resolver.levels);
+        let ctes = std::mem::take(&mut resolver.ctes);
+        let changed = std::mem::replace(&mut script.names_changed, false);
+        resolver.view_depth += 1;
         self.select_stmt(&mut select);
-        self.view_depth -= 1;
-        self.names_changed = changed;
-        self.ctes = ctes;
-        self.levels = levels;
-        self.names = names;
+        let Self { resolver, script, .. } = self;
+        resolver.view_depth -= 1;
+        script.names_changed = changed;
+        resolver.ctes = ctes;
+        resolver.levels = levels;
+        resolver.names = names;
         Ok(select)
+    }
+}
+
+impl NameResolver<'_> {
+    /// Returns true if a view may expose masked columns of its base relations.
+    pub(crate) fn view_reaches(
+        &self,
+        view: &Relation,
+        masks: &ColumnMasks,
+        code: &CodeTracker,
+    ) -> bool {
+        let facts = self.facts_below(view, code);
+        !facts.opaque.is_empty() || mask::touched(self.catalog, masks, &facts)
+    }
+
+    /// Analyses a view's definition. The result decides whether the view runs without a rewrite, so every name counts with all
+    /// of its possible meanings.
+    pub(crate) fn facts_below(&self, view: &Relation, code: &CodeTracker) -> StatementFacts {
+        let mut below = Analyzer::new(self.catalog, &self.names, None);
+        below.resolver.counts_all_meanings = true;
+        below.code.bodies.session.clone_from(&code.bodies.session);
+        below.follow_view(view);
+        below.implicit().settle();
+        let mut facts = below.into_facts();
+        if view.kind == writ_model::RelationKind::MaterializedView {
+            let more = self.read_when_filled(&facts);
+            facts.reads.extend(more);
+        }
+        facts
     }
 
     pub(crate) fn in_view(&self) -> bool {

@@ -5,12 +5,13 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, StatementKind};
 
-use crate::analyzer::Analyzer;
-use crate::builtin_functions;
-use crate::builtin_functions::{FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted};
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
+use crate::builtin_functions::{
+    self, FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted,
+};
 use crate::hints::{ParameterValues, UNBOUND_SETTING};
-use crate::masking::mask::quoted;
-use crate::masking::{equality_filters, mask};
+use crate::masking::equality_filters;
+use crate::masking::mask::{self, quoted};
 use crate::resolve::qualify;
 use crate::resolve::scope::{ColumnLookup, RangeSource};
 use crate::resolve::search_path::ResolvedRelation;
@@ -36,8 +37,8 @@ pub(crate) fn makes_rows(name: &str) -> bool {
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
     pub(crate) fn call(&mut self, call: &mut pb::FuncCall) {
-        if !self.in_view() && !self.in_body {
-            self.seen.calls.insert(call.location);
+        if !self.resolver.in_view() && !self.clause.in_body {
+            self.code.seen.calls.insert(call.location);
         }
         let name = parse::strings(&call.funcname);
         let value = match (name.as_slice(), call.args.as_slice()) {
@@ -46,34 +47,90 @@ impl Analyzer<'_> {
         };
         self.function_name(&name, value);
         if let [name] = name.as_slice() {
-            qualify::function(self, name, call.location).into_iter().for_each(|oid| self.run(oid));
+            qualify::function(&mut self.resolver, name, call.location, &self.script, &self.clause)
+                .into_iter()
+                .for_each(|oid| self.implicit().run(oid));
         }
-        if self.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
+        let Self { resolver, script, collector, rewriter, clause, .. } = self;
+        if clause.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
             let sequence =
                 call.args.first().and_then(parse::constant).filter(|it| !it.contains('.'));
             let sequence = sequence.map(named_relations::identifier);
-            if let Some(shadowed) = sequence.filter(|it| self.names.temp_relations.contains(it)) {
-                self.meaning_changed(&shadowed);
+            if let Some(shadowed) = sequence.filter(|it| resolver.names.temp_relations.contains(it))
+            {
+                collector.meaning_changed(&shadowed);
             }
         }
         // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(equality_filters::is_fixed) {
-            self.advisory_lock(name.last().map_or("", String::as_str));
+            collector.advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
         }
         let kept = name.last().is_some_and(|name| persisted_reads::calls(name, &call.args));
-        self.keeps_rows(kept);
+        collector.keeps_rows(kept, clause);
         if name.last().is_some_and(|n| n == "set_config") {
-            self.set_config(&call.args);
+            collector.set_config(&call.args, resolver, script, clause);
         }
         if name.last().is_some_and(|n| n == "current_setting") {
-            self.current_setting(&mut call.args);
+            collector.current_setting(&mut call.args, resolver, rewriter, clause);
         }
         call.children(self);
         if name.last().is_some_and(|name| makes_rows(name)) {
-            self.name_type_of_row(call.args.first_mut());
+            self.resolver.name_type_of_row(call.args.first_mut());
         }
     }
 
+    /// Records a call of the function `name`. `value` is its only argument, if it has exactly one.
+    /// The call may then be a column reference or a cast.
+    pub(crate) fn function_name(&mut self, name: &[String], value: Option<&pg_query::Node>) {
+        let Self { resolver, script, collector, code, clause, .. } = self;
+        let (schema, name) = match name {
+            [name] => ("", name.as_str()),
+            [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
+            _ => return collector.opaque(OpaqueReason::UnknownNode("a function name".into())),
+        };
+        collector.by_name(name, resolver, script, clause);
+        code.see_call(name, resolver);
+        let reached = resolver.user_functions(schema, name, script);
+        for function in &reached {
+            self.implicit().run(*function);
+        }
+        match reached.first() {
+            Some(_) => {}
+            None if !is_system_schema(schema) => {
+                self.collector.facts.functions.insert(format!("{schema}.{name}"));
+                self.collector.opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
+            }
+            None => self.collector.system_function(schema, name, value, &mut self.resolver),
+        }
+    }
+
+    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
+    pub(crate) fn attribute_call(&mut self, name: &str) -> bool {
+        let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
+        // A type name in this position is a cast.
+        code.see_call(name, resolver);
+        if name == "current_setting" {
+            collector.current_setting(&mut [], resolver, rewriter, clause);
+        }
+        let is_made = script.made_functions.contains(name);
+        let is_builtin =
+            resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
+        if is_made || is_builtin || !self.resolver.user_functions("", name, &self.script).is_empty()
+        {
+            self.function_name(&[name.to_owned()], None);
+            self.collector.advisory_lock(name, &mut self.resolver, &self.clause);
+            self.collector.keeps_rows(builtin_functions::carries_away(name), &self.clause);
+            return true;
+        }
+        let Self { resolver, script, collector, clause, .. } = self;
+        if !resolver.lists_functions() {
+            collector.by_name(name, resolver, script, clause);
+        }
+        false
+    }
+}
+
+impl NameResolver<'_> {
     /// Casts a whole-row argument back to its relation's row type if a subselect has replaced the
     /// relation, as in `json_populate_record(t, …)`.
     fn name_type_of_row(&mut self, row: Option<&mut pg_query::Node>) {
@@ -120,12 +177,44 @@ impl Analyzer<'_> {
                 .any(|r| r.name == name || r.columns.iter().any(|c| last(&c.type_name)))
     }
 
+    /// Returns true if the snapshot includes the built-in functions. It has all of them if it has
+    /// `count`.
+    pub(crate) fn lists_functions(&self) -> bool {
+        self.catalog.functions_named("count").any(|f| is_system_schema(&f.schema))
+    }
+
+    /// Returns the user-defined functions that a call may resolve to.
+    fn user_functions(&self, schema: &str, name: &str, script: &ScriptEffects) -> Vec<u32> {
+        if self.catalog.functions_named(name).next().is_none() {
+            return Vec::new();
+        }
+        let path: Vec<&str> = self.names.path().collect();
+        let reaches = |f: &&writ_model::Function| {
+            let user = f.oid >= FIRST_USER_OID || !is_system_schema(&f.schema);
+            let visible = if schema.is_empty() {
+                script.names_changed || self.in_view() || path.contains(&f.schema.as_str())
+            } else {
+                f.schema == schema
+            };
+            user && visible
+        };
+        self.catalog.functions_named(name).filter(reaches).map(|f| f.oid).collect()
+    }
+}
+
+impl FactCollector {
     /// Returns the setting that `FROM pg_settings WHERE name = '…'` selects. Dump tools use this
     /// form to change a setting only if it exists.
     ///
     /// Only the built-in view is known to have one row per name and an exact comparison. Another
     /// relation of that name may contain anything.
-    pub(crate) fn pins_setting(&mut self, select: &pb::SelectStmt) -> Option<String> {
+    pub(crate) fn pins_setting(
+        &mut self,
+        select: &pb::SelectStmt,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) -> Option<String> {
         let [pg_query::Node { node: Some(NodeEnum::RangeVar(from)) }] =
             select.from_clause.as_slice()
         else {
@@ -135,7 +224,7 @@ impl Analyzer<'_> {
             return None;
         };
         // Built-in operators take precedence, unless the path lists another schema first.
-        let first = self.names.path().find(|schema| !schema.starts_with("pg_temp"));
+        let first = resolver.names.path().find(|schema| !schema.starts_with("pg_temp"));
         let equal = parse::strings(&condition.name) == ["="] && first == Some("pg_catalog");
         let Some(NodeEnum::ColumnRef(column)) = &condition.lexpr.as_deref()?.node else {
             return None;
@@ -143,15 +232,22 @@ impl Analyzer<'_> {
         let named = parse::strings(&column.fields) == ["name"];
         let setting = condition.rexpr.as_deref().and_then(parse::constant)?;
         let may_be = equal && named && from.relname == "pg_settings" && from.alias.is_none();
-        (may_be && self.is_of_server(from)).then(|| setting.to_ascii_lowercase())
+        (may_be && self.is_of_server(from, resolver, script, clause))
+            .then(|| setting.to_ascii_lowercase())
     }
 
     /// Returns true if a name refers to a system relation, and not to a CTE or a user's relation.
-    fn is_of_server(&mut self, relation: &pb::RangeVar) -> bool {
+    fn is_of_server(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) -> bool {
         let is_query = relation.schemaname.is_empty()
-            && self.ctes.iter().any(|(name, _)| *name == relation.relname);
+            && resolver.ctes.iter().any(|(name, _)| *name == relation.relname);
         !is_query
-            && match self.resolve(relation) {
+            && match self.resolve(relation, resolver, script, clause) {
                 ResolvedRelation::System(schema) => schema == "pg_catalog",
                 ResolvedRelation::Relation(found) => found.oid < FIRST_USER_OID,
                 ResolvedRelation::Temporary | ResolvedRelation::Unknown => false,
@@ -159,25 +255,31 @@ impl Analyzer<'_> {
     }
 
     /// Analyses `set_config(name, value, local)` like SET.
-    fn set_config(&mut self, args: &[pg_query::Node]) {
+    fn set_config(
+        &mut self,
+        args: &[pg_query::Node],
+        resolver: &NameResolver<'_>,
+        script: &mut ScriptEffects,
+        clause: &ClauseContext,
+    ) {
         let named = args.iter().any(|a| matches!(a.node, Some(NodeEnum::NamedArgExpr(_))));
         let by_name = match args.first().map(|a| &a.node) {
             Some(Some(NodeEnum::ColumnRef(c))) => parse::strings(&c.fields) == ["name"],
             _ => false,
         };
-        let pinned = self.pinned_setting.clone().filter(|_| by_name);
+        let pinned = clause.pinned_setting.clone().filter(|_| by_name);
         let written = args.first().and_then(settings::written_name);
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
         let parameter = match args.first().and_then(|it| it.node.as_ref()) {
-            Some(NodeEnum::ParamRef(it)) if !named && !self.in_body && !self.in_view() => {
+            Some(NodeEnum::ParamRef(it)) if !named && !clause.in_body && !resolver.in_view() => {
                 usize::try_from(it.number - 1).ok()
             }
             _ => None,
         };
-        let bound = match (parameter, &self.names.hints.parameters) {
+        let bound = match (parameter, &resolver.names.hints.parameters) {
             (Some(_), ParameterValues::Unbound) => {
                 self.facts.settings.insert(UNBOUND_SETTING.to_owned());
-                return self.kind(StatementKind::Set);
+                return self.kind(StatementKind::Set, clause);
             }
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
@@ -187,19 +289,19 @@ impl Analyzer<'_> {
                 if guardrails::is_access_mode(&setting) {
                     self.effect(SessionEffect::ReadWrite);
                 }
-                self.setting(&setting);
+                self.setting(&setting, script, clause);
                 self.guard_charset(&setting, args.get(1).and_then(parse::constant));
             }
             // A newer catalog would not help, so this is not a reason about the session.
             None if parameter.is_some() => {
-                self.names_change();
+                self.names_change(script);
                 self.opaque(OpaqueReason::UnknownNode(
                     "set_config with a parameter that is no setting's name, or beside a table,"
                         .into(),
                 ));
             }
             _ => {
-                self.names_change();
+                self.names_change(script);
                 self.opaque(OpaqueReason::Session(
                     "set_config with a setting name that is not a constant".into(),
                 ));
@@ -208,57 +310,40 @@ impl Analyzer<'_> {
     }
 
     /// Records that a setting changes.
-    pub(crate) fn setting(&mut self, setting: &str) {
+    pub(crate) fn setting(
+        &mut self,
+        setting: &str,
+        script: &mut ScriptEffects,
+        clause: &ClauseContext,
+    ) {
         self.guard_change(setting);
         self.facts.settings.insert(setting.to_owned());
         match settings::meaning(setting) {
-            settings::SettingEffect::Harmless => self.kind(StatementKind::Set),
+            settings::SettingEffect::Harmless => self.kind(StatementKind::Set, clause),
             settings::SettingEffect::Names => {
-                self.kind(StatementKind::Set);
-                self.names_change();
+                self.kind(StatementKind::Set, clause);
+                self.names_change(script);
             }
             settings::SettingEffect::Role => {
-                self.kind(StatementKind::SetRole);
-                self.names_change();
+                self.kind(StatementKind::SetRole, clause);
+                self.names_change(script);
             }
-            settings::SettingEffect::Server => self.kind(StatementKind::Server),
+            settings::SettingEffect::Server => self.kind(StatementKind::Server, clause),
         }
     }
 
-    /// Records a call of the function `name`. `value` is its only argument, if it has exactly one.
-    /// The call may then be a column reference or a cast.
-    pub(crate) fn function_name(&mut self, name: &[String], value: Option<&pg_query::Node>) {
-        let (schema, name) = match name {
-            [name] => ("", name.as_str()),
-            [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
-            _ => return self.opaque(OpaqueReason::UnknownNode("a function name".into())),
-        };
-        self.by_name(name);
-        self.see_call(name);
-        let reached = self.user_functions(schema, name);
-        for function in &reached {
-            self.run(*function);
-        }
-        match reached.first() {
-            Some(_) => {}
-            None if !is_system_schema(schema) => {
-                self.facts.functions.insert(format!("{schema}.{name}"));
-                self.opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
-            }
-            None => self.system_function(schema, name, value),
-        }
-    }
-
-    /// Returns true if the snapshot includes the built-in functions. It has all of them if it has
-    /// `count`.
-    pub(crate) fn lists_functions(&self) -> bool {
-        self.catalog.functions_named("count").any(|f| is_system_schema(&f.schema))
-    }
-
-    fn system_function(&mut self, schema: &str, name: &str, value: Option<&pg_query::Node>) {
-        let is_there = self.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if self.lists_functions() && !is_there {
-            if !value.is_some_and(|value| self.is_column_of(name, value) || self.is_type(name)) {
+    fn system_function(
+        &mut self,
+        schema: &str,
+        name: &str,
+        value: Option<&pg_query::Node>,
+        resolver: &mut NameResolver<'_>,
+    ) {
+        let is_there = resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
+        if resolver.lists_functions() && !is_there {
+            if !value
+                .is_some_and(|value| resolver.is_column_of(name, value) || resolver.is_type(name))
+            {
                 self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
             }
             return;
@@ -269,18 +354,24 @@ impl Analyzer<'_> {
 
     /// Records what a function's unqualified name implies, even if user-defined functions share
     /// that name.
-    fn by_name(&mut self, name: &str) {
+    fn by_name(
+        &mut self,
+        name: &str,
+        resolver: &NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) {
         if is_dynamic(name) {
             self.opaque(OpaqueReason::DynamicSql(name.to_owned()));
         }
         if name == "setval" {
             // ALTER SEQUENCE … RESTART by another name.
-            self.kind(StatementKind::Alter);
+            self.kind(StatementKind::Alter, clause);
         }
-        if is_untrusted(name) || self.made_functions.contains(name) {
+        if is_untrusted(name) || script.made_functions.contains(name) {
             self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
         }
-        match builtin_functions::tells(self.catalog, name) {
+        match builtin_functions::tells(resolver.catalog, name) {
             FunctionDisclosure::Nothing => {}
             FunctionDisclosure::Work => {
                 self.facts.functions.insert(format!("pg_catalog.{name}"));
@@ -289,44 +380,5 @@ impl Analyzer<'_> {
                 self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()))
             }
         }
-    }
-
-    /// Returns the user-defined functions that a call may resolve to.
-    fn user_functions(&self, schema: &str, name: &str) -> Vec<u32> {
-        if self.catalog.functions_named(name).next().is_none() {
-            return Vec::new();
-        }
-        let path: Vec<&str> = self.names.path().collect();
-        let reaches = |f: &&writ_model::Function| {
-            let user = f.oid >= FIRST_USER_OID || !is_system_schema(&f.schema);
-            let visible = if schema.is_empty() {
-                self.names_changed || self.in_view() || path.contains(&f.schema.as_str())
-            } else {
-                f.schema == schema
-            };
-            user && visible
-        };
-        self.catalog.functions_named(name).filter(reaches).map(|f| f.oid).collect()
-    }
-
-    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
-    pub(crate) fn attribute_call(&mut self, name: &str) -> bool {
-        // A type name in this position is a cast.
-        self.see_call(name);
-        if name == "current_setting" {
-            self.current_setting(&mut []);
-        }
-        let is_made = self.made_functions.contains(name);
-        let is_builtin = self.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if is_made || is_builtin || !self.user_functions("", name).is_empty() {
-            self.function_name(&[name.to_owned()], None);
-            self.advisory_lock(name);
-            self.keeps_rows(builtin_functions::carries_away(name));
-            return true;
-        }
-        if !self.lists_functions() {
-            self.by_name(name);
-        }
-        false
     }
 }

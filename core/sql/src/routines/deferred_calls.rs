@@ -36,16 +36,20 @@ pub fn code_may_run(
             let found = match body.filter(|body| body.trigger).and_then(|b| b.body.as_deref()) {
                 Some(text) if function.language == "plpgsql" => {
                     let vague = uses_whole_rows(text);
-                    if vague { None } else { walk.trigger_code(None, text, names) }
+                    if vague {
+                        None
+                    } else {
+                        walk.code.trigger_code(None, text, names, &mut walk.resolver, &walk.script)
+                    }
                 }
-                _ => walk.harmless(function.oid),
+                _ => walk.code.harmless(function.oid, &mut walk.resolver, &walk.script),
             };
             if found.is_none_or(|found| mask::touched(catalog.into(), masks, &found)) {
-                return Ok((!walk.too_deep).then_some(false));
+                return Ok((!walk.resolver.too_deep).then_some(false));
             }
             known.insert(format!("{}.{}", function.schema, function.name));
         }
-        Ok((!walk.too_deep).then_some(known.len() == called.len()))
+        Ok((!walk.resolver.too_deep).then_some(known.len() == called.len()))
     });
     judged.unwrap_or(false)
 }

@@ -20,7 +20,7 @@ use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::lineage::{Derivation, SourceColumn};
 use writ_model::{Catalog, Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::lineage::{self, ViewExpansion};
 use crate::resolve::search_path::NameContext;
 use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
@@ -55,7 +55,7 @@ fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
     for hook in &behind.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
-                looked_up(&mut walk, hook, &mut found);
+                looked_up(&mut walk.code, hook, &mut found, &mut walk.resolver, &walk.script);
             }
             HookEvent::Trigger => triggered(catalog, hook, &mut found),
             _ => {}
@@ -69,11 +69,17 @@ fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
 }
 
 /// Adds the columns that a default's function reads.
-fn looked_up(walk: &mut Analyzer<'_>, hook: &RelationHook, found: &mut BTreeSet<DerivedColumn>) {
+fn looked_up(
+    code: &mut CodeTracker,
+    hook: &RelationHook,
+    found: &mut BTreeSet<DerivedColumn>,
+    resolver: &mut NameResolver<'_>,
+    script: &ScriptEffects,
+) {
     let column = SourceColumn { relation: hook.relation, column: hook.column };
-    let Some(body) = walk.harmless(hook.function) else { return };
+    let Some(body) = code.harmless(hook.function, resolver, script) else { return };
     for read in &body.reads {
-        let Some(relation) = walk.catalog.relation_by_oid(read.oid) else { continue };
+        let Some(relation) = resolver.catalog.relation_by_oid(read.oid) else { continue };
         for from in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
             let from = SourceColumn { relation: relation.oid, column: from.number };
             found.insert(DerivedColumn { column, from });

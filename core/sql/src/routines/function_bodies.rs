@@ -12,7 +12,9 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::FunctionBody;
 use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{
+    Analyzer, CodeTracker, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
+};
 use crate::masking::mask;
 use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
 use crate::resolve::search_path::{NameContext, schemas_of};
@@ -54,66 +56,6 @@ impl FunctionBodyCache {
 }
 
 impl Analyzer<'_> {
-    /// Returns the reads and calls of a function, or `None` if it may do anything else.
-    pub(crate) fn harmless(&mut self, oid: u32) -> Option<Rc<StatementFacts>> {
-        if self.has_defined() && (self.code_changed || !self.is_compiled(oid)) {
-            // The names in a body are resolved when it runs.
-            return None;
-        }
-        if let Some(known) = self.bodies.known.get(&oid) {
-            return known.clone();
-        }
-        if self.bodies.open.contains(&oid) {
-            // A recursive call adds nothing to its cycle. Overloads of one name often call each
-            // other.
-            self.bodies.called_open.insert(oid);
-            return Some(Rc::default());
-        }
-        // A compiled function calls nothing, so it does not count towards the limits.
-        let steps = usize::from(!self.is_compiled(oid));
-        if steps > 0 && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.judged >= BODIES_MAX) {
-            return None;
-        }
-        self.bodies.open.insert(oid);
-        let resting = self.bodies.resting.len();
-        self.bodies.depth += steps;
-        self.bodies.judged += steps;
-        let allowed = compiled_functions::given_expressions(self.catalog, oid);
-        let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
-        let found = self.judge(oid);
-        self.bodies.allowed = allowed;
-        self.bodies.depth -= steps;
-        self.bodies.open.remove(&oid);
-        self.bodies.called_open.remove(&oid);
-        self.bodies.known.insert(oid, found.clone());
-        if self.bodies.called_open.is_empty() {
-            // All functions of a cycle get the facts of the first one.
-            for member in self.bodies.resting.split_off(resting) {
-                self.bodies.known.insert(member, found.clone());
-            }
-        } else {
-            self.bodies.resting.push(oid);
-        }
-        found
-    }
-
-    /// Returns true if a function is compiled code, and so contains no names to resolve.
-    pub(crate) fn is_compiled(&self, oid: u32) -> bool {
-        let compiled = |oid: u32| {
-            let language = self.catalog.function_by_oid(oid).map(|f| f.language.as_str());
-            let defaults = self.catalog.body(oid).is_some_and(|b| b.defaults.is_some());
-            matches!(language, Some("internal" | "c")) && !defaults
-        };
-        let support = self.catalog.body(oid).map_or(&[][..], |body| &body.support);
-        compiled(oid) && support.iter().all(|part| compiled(*part))
-    }
-
-    /// Returns true if a function reads the same relations for every caller: its names were
-    /// resolved at creation, or it has none.
-    pub(crate) fn has_fixed_names(&self, oid: u32) -> bool {
-        self.is_compiled(oid) || self.catalog.body(oid).is_some_and(|body| body.parsed)
-    }
-
     /// Returns true if a statement is known not to change any function, operator or cast.
     pub(crate) fn keeps_code(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
@@ -163,162 +105,6 @@ impl Analyzer<'_> {
         Self::keeps_code(statement) && !alters
     }
 
-    fn judge(&mut self, oid: u32) -> Option<Rc<StatementFacts>> {
-        let catalog = self.catalog;
-        let function = catalog.function_by_oid(oid)?;
-        let nothing = || Some(Rc::new(StatementFacts::default()));
-        if oid < FIRST_USER_OID {
-            return builtin_functions::is_plain(function).then(nothing)?;
-        }
-        let body = catalog.body(oid)?;
-        let defaults = match &body.defaults {
-            Some(list) => Some(self.analysed(function, body, &format!("SELECT {list}"), true)?),
-            None => None,
-        };
-        let facts = match function.language.as_str() {
-            _ if !body.support.is_empty() => self.all_of(&body.support),
-            "internal" => body
-                .body
-                .as_deref()
-                .filter(|name| {
-                    let of_server = |known: &&Function| known.oid < FIRST_USER_OID;
-                    catalog.functions_named(name).filter(of_server).all(builtin_functions::is_plain)
-                })
-                .and_then(|_| nothing()),
-            "c" => compiled_functions::computes(function, body).then(nothing)?,
-            "sql" if body.parsed => {
-                let text = format!(
-                    "CREATE FUNCTION f() RETURNS int LANGUAGE sql {}",
-                    body.body.as_deref()?
-                );
-                self.analysed(function, body, &text, true)
-            }
-            "sql" => self.analysed(function, body, body.body.as_deref()?, false),
-            // A trigger's function is called by triggers alone.
-            "plpgsql" if !body.trigger => {
-                let names = self.names_inside(function, body, false)?;
-                let own = vec![RangeEntry::derived(&function.name)];
-                self.plpgsql(body.body.as_deref()?, Some(&body.arguments), &own, &names)
-            }
-            _ => None,
-        }?;
-        Some(match defaults {
-            Some(more) => Rc::new(union(&facts, &more)),
-            None => facts,
-        })
-    }
-
-    fn all_of(&mut self, functions: &[u32]) -> Option<Rc<StatementFacts>> {
-        let mut all = StatementFacts::default();
-        for function in functions {
-            all = union(&all, &*self.harmless(*function)?);
-        }
-        Some(Rc::new(all))
-    }
-
-    /// Analyses a body as a separate query string. `resolved` is true if every name in it is
-    /// schema-qualified.
-    fn analysed(
-        &mut self,
-        function: &Function,
-        body: &FunctionBody,
-        text: &str,
-        resolved: bool,
-    ) -> Option<Rc<StatementFacts>> {
-        let levels = crate::syntax_tree::limits::check(text).ok()?;
-        if (!resolved && !reads_alike(text)) || !self.fits(levels) {
-            return None;
-        }
-        let names = self.names_inside(function, body, resolved)?;
-        let mut tree = parse::parse(text).ok()?;
-        self.inside(&names, resolved, |below| {
-            below.levels.push(arguments(function, body));
-            below.body(&mut tree)
-        })
-    }
-
-    /// Returns true if a tree of depth `levels` fits on this stack. If it does not, the whole
-    /// analysis restarts on a larger stack.
-    pub(crate) fn fits(&mut self, levels: usize) -> bool {
-        let fits = parse::fits_here(levels);
-        self.too_deep |= !fits;
-        fits
-    }
-
-    /// Runs `work` with a separate analyser for a function body. Returns the body's facts if it
-    /// consists only of queries.
-    pub(crate) fn inside(
-        &mut self,
-        names: &NameContext,
-        resolved: bool,
-        work: impl FnOnce(&mut Analyzer<'_>) -> bool,
-    ) -> Option<Rc<StatementFacts>> {
-        let mut below = Analyzer::new(self.catalog, names, None);
-        below.names_changed = self.names_changed && !resolved;
-        below.definitions_changed = self.definitions_changed;
-        below.in_body = true;
-        below.counts_all_meanings = true;
-        let allowed = self.bodies.allowed.clone();
-        below.made.clone_from(&self.made);
-        std::mem::swap(&mut below.bodies, &mut self.bodies);
-        // Callees resolve names with this body's search path. A body resolved at creation has no
-        // path of its own.
-        let own_path = !resolved || !names.search_path.is_empty();
-        let before = (own_path && below.bodies.session.as_ref() != Some(names)).then(|| {
-            let session = below.bodies.session.replace(names.clone());
-            let resting = std::mem::take(&mut below.bodies.resting);
-            (std::mem::take(&mut below.bodies.known), resting, session)
-        });
-        let plain = work(&mut below);
-        below.settle();
-        if let Some((known, resting, session)) = before {
-            (below.bodies.known, below.bodies.session) = (known, session);
-            below.bodies.resting = resting;
-        }
-        std::mem::swap(&mut below.bodies, &mut self.bodies);
-        self.too_deep |= below.too_deep;
-        let mut facts = below.into_facts();
-        facts.opaque.retain(|why| match why {
-            OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
-            _ => true,
-        });
-        let computes = facts.opaque.is_empty()
-            && facts.writes.is_empty()
-            && facts.session.is_empty()
-            && facts.defines.is_empty()
-            && facts.kinds.iter().all(|k| *k == StatementKind::Select);
-        (plain && computes).then(|| Rc::new(facts))
-    }
-
-    /// Returns the name resolution state inside a function: the caller's, with the function's own
-    /// settings applied.
-    pub(crate) fn names_inside(
-        &mut self,
-        function: &Function,
-        body: &FunctionBody,
-        resolved: bool,
-    ) -> Option<NameContext> {
-        // Bodies stored as strings are resolved when they run: see `Analyzer::expand_view`.
-        let mut names =
-            self.bodies.session.get_or_insert_with(|| NameContext::clone(&self.names)).clone();
-        if resolved {
-            names.search_path.clear();
-        }
-        for setting in &body.settings {
-            let (name, value) = setting.split_once('=')?;
-            if name.eq_ignore_ascii_case("search_path") {
-                names.search_path = schemas_of(value)?;
-                names.hints.has_own_path = true;
-            } else if crate::statements::settings::meaning(&name.to_ascii_lowercase())
-                != crate::statements::settings::SettingEffect::Harmless
-            {
-                return None;
-            }
-        }
-        let by_role = names.search_path.iter().any(|s| s == "$user");
-        (!by_role || !function.security_definer).then_some(names)
-    }
-
     /// Analyses the statements of a body. Returns true if all of them are queries.
     pub(crate) fn body(&mut self, tree: &mut pb::ParseResult) -> bool {
         tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()).all(|s| self.query(s))
@@ -342,32 +128,299 @@ impl Analyzer<'_> {
         }
         true
     }
+}
+
+impl CodeTracker {
+    /// Returns the reads and calls of a function, or `None` if it may do anything else.
+    pub(crate) fn harmless(
+        &mut self,
+        oid: u32,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        if script.has_defined(resolver) && (script.code_changed || !resolver.is_compiled(oid)) {
+            // The names in a body are resolved when it runs.
+            return None;
+        }
+        if let Some(known) = self.bodies.known.get(&oid) {
+            return known.clone();
+        }
+        if self.bodies.open.contains(&oid) {
+            // A recursive call adds nothing to its cycle. Overloads of one name often call each
+            // other.
+            self.bodies.called_open.insert(oid);
+            return Some(Rc::default());
+        }
+        // A compiled function calls nothing, so it does not count towards the limits.
+        let steps = usize::from(!resolver.is_compiled(oid));
+        if steps > 0 && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.judged >= BODIES_MAX) {
+            return None;
+        }
+        self.bodies.open.insert(oid);
+        let resting = self.bodies.resting.len();
+        self.bodies.depth += steps;
+        self.bodies.judged += steps;
+        let allowed = compiled_functions::given_expressions(resolver.catalog, oid);
+        let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
+        let found = self.judge(oid, resolver, script);
+        self.bodies.allowed = allowed;
+        self.bodies.depth -= steps;
+        self.bodies.open.remove(&oid);
+        self.bodies.called_open.remove(&oid);
+        self.bodies.known.insert(oid, found.clone());
+        if self.bodies.called_open.is_empty() {
+            // All functions of a cycle get the facts of the first one.
+            for member in self.bodies.resting.split_off(resting) {
+                self.bodies.known.insert(member, found.clone());
+            }
+        } else {
+            self.bodies.resting.push(oid);
+        }
+        found
+    }
+
+    fn judge(
+        &mut self,
+        oid: u32,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let catalog = resolver.catalog;
+        let function = catalog.function_by_oid(oid)?;
+        let nothing = || Some(Rc::new(StatementFacts::default()));
+        if oid < FIRST_USER_OID {
+            return builtin_functions::is_plain(function).then(nothing)?;
+        }
+        let body = catalog.body(oid)?;
+        let defaults = match &body.defaults {
+            Some(list) => Some(self.analysed(
+                function,
+                body,
+                &format!("SELECT {list}"),
+                true,
+                resolver,
+                script,
+            )?),
+            None => None,
+        };
+        let facts = match function.language.as_str() {
+            _ if !body.support.is_empty() => self.all_of(&body.support, resolver, script),
+            "internal" => body
+                .body
+                .as_deref()
+                .filter(|name| {
+                    let of_server = |known: &&Function| known.oid < FIRST_USER_OID;
+                    catalog.functions_named(name).filter(of_server).all(builtin_functions::is_plain)
+                })
+                .and_then(|_| nothing()),
+            "c" => compiled_functions::computes(function, body).then(nothing)?,
+            "sql" if body.parsed => {
+                let text = format!(
+                    "CREATE FUNCTION f() RETURNS int LANGUAGE sql {}",
+                    body.body.as_deref()?
+                );
+                self.analysed(function, body, &text, true, resolver, script)
+            }
+            "sql" => self.analysed(function, body, body.body.as_deref()?, false, resolver, script),
+            // A trigger's function is called by triggers alone.
+            "plpgsql" if !body.trigger => {
+                let names = self.names_inside(function, body, false, resolver)?;
+                let own = vec![RangeEntry::derived(&function.name)];
+                self.plpgsql(
+                    body.body.as_deref()?,
+                    Some(&body.arguments),
+                    &own,
+                    &names,
+                    resolver,
+                    script,
+                )
+            }
+            _ => None,
+        }?;
+        Some(match defaults {
+            Some(more) => Rc::new(union(&facts, &more)),
+            None => facts,
+        })
+    }
+
+    fn all_of(
+        &mut self,
+        functions: &[u32],
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let mut all = StatementFacts::default();
+        for function in functions {
+            all = union(&all, &*self.harmless(*function, resolver, script)?);
+        }
+        Some(Rc::new(all))
+    }
+
+    /// Analyses a body as a separate query string. `resolved` is true if every name in it is
+    /// schema-qualified.
+    fn analysed(
+        &mut self,
+        function: &Function,
+        body: &FunctionBody,
+        text: &str,
+        resolved: bool,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let levels = crate::syntax_tree::limits::check(text).ok()?;
+        if (!resolved && !reads_alike(text)) || !resolver.fits(levels) {
+            return None;
+        }
+        let names = self.names_inside(function, body, resolved, resolver)?;
+        let mut tree = parse::parse(text).ok()?;
+        self.inside(
+            &names,
+            resolved,
+            |below| {
+                below.resolver.levels.push(arguments(function, body));
+                below.body(&mut tree)
+            },
+            resolver,
+            script,
+        )
+    }
+
+    /// Runs `work` with a separate analyser for a function body. Returns the body's facts if it
+    /// consists only of queries.
+    pub(crate) fn inside(
+        &mut self,
+        names: &NameContext,
+        resolved: bool,
+        work: impl FnOnce(&mut Analyzer<'_>) -> bool,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let mut below = Analyzer::new(resolver.catalog, names, None);
+        below.script.names_changed = script.names_changed && !resolved;
+        below.script.definitions_changed = script.definitions_changed;
+        below.clause.in_body = true;
+        below.resolver.counts_all_meanings = true;
+        let allowed = self.bodies.allowed.clone();
+        below.script.made.clone_from(&script.made);
+        std::mem::swap(&mut below.code.bodies, &mut self.bodies);
+        // Callees resolve names with this body's search path. A body resolved at creation has no
+        // path of its own.
+        let own_path = !resolved || !names.search_path.is_empty();
+        let before = (own_path && below.code.bodies.session.as_ref() != Some(names)).then(|| {
+            let session = below.code.bodies.session.replace(names.clone());
+            let resting = std::mem::take(&mut below.code.bodies.resting);
+            (std::mem::take(&mut below.code.bodies.known), resting, session)
+        });
+        let plain = work(&mut below);
+        below.implicit().settle();
+        if let Some((known, resting, session)) = before {
+            (below.code.bodies.known, below.code.bodies.session) = (known, session);
+            below.code.bodies.resting = resting;
+        }
+        std::mem::swap(&mut below.code.bodies, &mut self.bodies);
+        resolver.too_deep |= below.resolver.too_deep;
+        let mut facts = below.into_facts();
+        facts.opaque.retain(|why| match why {
+            OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
+            _ => true,
+        });
+        let computes = facts.opaque.is_empty()
+            && facts.writes.is_empty()
+            && facts.session.is_empty()
+            && facts.defines.is_empty()
+            && facts.kinds.iter().all(|k| *k == StatementKind::Select);
+        (plain && computes).then(|| Rc::new(facts))
+    }
+
+    /// Returns the name resolution state inside a function: the caller's, with the function's own
+    /// settings applied.
+    pub(crate) fn names_inside(
+        &mut self,
+        function: &Function,
+        body: &FunctionBody,
+        resolved: bool,
+        resolver: &NameResolver<'_>,
+    ) -> Option<NameContext> {
+        // Bodies stored as strings are resolved when they run: see `Analyzer::expand_view`.
+        let mut names =
+            self.bodies.session.get_or_insert_with(|| NameContext::clone(&resolver.names)).clone();
+        if resolved {
+            names.search_path.clear();
+        }
+        for setting in &body.settings {
+            let (name, value) = setting.split_once('=')?;
+            if name.eq_ignore_ascii_case("search_path") {
+                names.search_path = schemas_of(value)?;
+                names.hints.has_own_path = true;
+            } else if crate::statements::settings::meaning(&name.to_ascii_lowercase())
+                != crate::statements::settings::SettingEffect::Harmless
+            {
+                return None;
+            }
+        }
+        let by_role = names.search_path.iter().any(|s| s == "$user");
+        (!by_role || !function.security_definer).then_some(names)
+    }
 
     /// Adds the reads and calls of a harmless function to the statement's facts. A body cannot be
     /// rewritten, so the statement is refused if the body reads masked columns.
-    pub(crate) fn include(&mut self, function: u32, body: &StatementFacts) {
-        let found = self.catalog.function_by_oid(function);
+    pub(crate) fn include(
+        &mut self,
+        function: u32,
+        body: &StatementFacts,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        rewriter: &mut MaskRewriter<'_>,
+    ) {
+        let found = resolver.catalog.function_by_oid(function);
         let name = found.map(|f| format!("{}.{}", f.schema, f.name));
         // Policy may permit such a function by name, whatever it reads.
         let by_name = found.is_some_and(|f| f.language == "plpgsql")
-            && self.catalog.body(function).is_some_and(|body| !body.trigger);
+            && resolver.catalog.body(function).is_some_and(|body| !body.trigger);
         if by_name && !body.reads.is_empty() {
             self.code_reads.push((name.clone().unwrap_or_default(), body.clone()));
         }
-        if let Some(masks) = self.masks
+        if let Some(masks) = rewriter.masks
             && !by_name
-            && mask::touched(self.catalog, masks, body)
+            && mask::touched(resolver.catalog, masks, body)
         {
-            self.refuse(format!(
+            rewriter.refuse(format!(
                 "{} reads masked columns",
                 name.as_deref().unwrap_or("a function")
             ));
         }
         if function >= FIRST_USER_OID {
-            self.facts.functions.extend(name);
+            collector.facts.functions.extend(name);
         }
-        self.facts.functions.extend(body.functions.iter().cloned());
-        self.include_reads(body);
+        collector.facts.functions.extend(body.functions.iter().cloned());
+        collector.include_reads(body);
+    }
+}
+
+impl NameResolver<'_> {
+    /// Returns true if a function is compiled code, and so contains no names to resolve.
+    pub(crate) fn is_compiled(&self, oid: u32) -> bool {
+        let compiled = |oid: u32| {
+            let language = self.catalog.function_by_oid(oid).map(|f| f.language.as_str());
+            let defaults = self.catalog.body(oid).is_some_and(|b| b.defaults.is_some());
+            matches!(language, Some("internal" | "c")) && !defaults
+        };
+        let support = self.catalog.body(oid).map_or(&[][..], |body| &body.support);
+        compiled(oid) && support.iter().all(|part| compiled(*part))
+    }
+
+    /// Returns true if a function reads the same relations for every caller: its names were
+    /// resolved at creation, or it has none.
+    pub(crate) fn has_fixed_names(&self, oid: u32) -> bool {
+        self.is_compiled(oid) || self.catalog.body(oid).is_some_and(|body| body.parsed)
+    }
+
+    /// Returns true if a tree of depth `levels` fits on this stack. If it does not, the whole
+    /// analysis restarts on a larger stack.
+    pub(crate) fn fits(&mut self, levels: usize) -> bool {
+        let fits = parse::fits_here(levels);
+        self.too_deep |= !fits;
+        fits
     }
 }
 

@@ -13,7 +13,9 @@ use writ_model::implicit_code::{
 };
 use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{
+    Analyzer, CodeTracker, FactCollector, ImplicitCodeAnalyzer, NameResolver, ScriptEffects,
+};
 use crate::resolve::qualify;
 use crate::routines::calls::makes_rows;
 use crate::syntax_tree::parse;
@@ -41,17 +43,359 @@ fn is_modifier(node: &Node) -> bool {
     matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))
 }
 
-impl Analyzer<'_> {
+impl ImplicitCodeAnalyzer<'_, '_> {
+    /// Records that indexes are rebuilt by a statement that does not name their table.
+    pub(crate) fn rebuild_any(&mut self) {
+        let catalog = self.walk.resolver.catalog;
+        for hook in catalog.behind().hooks.iter().filter(|hook| hook.event == HookEvent::Write) {
+            match catalog.relation_by_oid(hook.relation) {
+                Some(relation) => self.hook_runs(relation, hook),
+                None => self.run(hook.function),
+            }
+        }
+    }
+
+    /// Records a use of an operator, given its name as it appears in the parse tree.
+    pub(crate) fn operator(&mut self, name: &[Node]) {
+        match name {
+            [] => {}
+            [name] => match parse::string(name) {
+                Some("BETWEEN" | "NOT BETWEEN" | "BETWEEN SYMMETRIC" | "NOT BETWEEN SYMMETRIC") => {
+                    for name in ["<", "<=", ">=", ">"] {
+                        self.operator_named(name);
+                    }
+                }
+                Some(name) => self.operator_named(name),
+                None => self.walk.collector.opaque(OpaqueReason::UnknownNode("an operator".into())),
+            },
+            _ => {
+                let name = parse::strings(name);
+                if let [.., schema, operator] = name.as_slice()
+                    && schema != "pg_catalog"
+                {
+                    self.operator_in(schema, operator);
+                }
+            }
+        }
+    }
+
+    /// Records a use of an unqualified operator. Every visible user-defined operator of that name
+    /// counts as called.
+    pub(crate) fn operator_named(&mut self, name: &str) {
+        let Analyzer { resolver, script, .. } = self.walk;
+        let catalog = resolver.catalog;
+        if catalog.operators_named(name).next().is_none() {
+            return;
+        }
+        let all = script.names_changed || resolver.in_view() || qualify::is_path_unsure(resolver);
+        let visible: Vec<u32> = {
+            let path: Vec<&str> = resolver.names.path().collect();
+            catalog
+                .operators_named(name)
+                .filter(|o| all || path.contains(&o.schema.as_str()))
+                .map(|o| o.function)
+                .collect()
+        };
+        for function in visible {
+            self.run(function);
+        }
+    }
+
+    fn operator_in(&mut self, schema: &str, name: &str) {
+        let catalog = self.walk.resolver.catalog;
+        let mut found = false;
+        for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
+            found = true;
+            self.run(operator.function);
+        }
+        if !found {
+            let name = format!("operator {schema}.{name}");
+            self.walk.collector.opaque(OpaqueReason::UntrustedFunction(name));
+        }
+    }
+
+    /// Records a call of a user-defined function. The statement is opaque unless the function is
+    /// known to be harmless.
+    pub(crate) fn run(&mut self, function: u32) {
+        let Analyzer { resolver, script, collector, code, rewriter, .. } = self.walk;
+        code.ran_code |= function >= FIRST_USER_OID && !resolver.is_compiled(function);
+        if let Some(body) = code.harmless(function, resolver, script) {
+            return code.include(function, &body, resolver, collector, rewriter);
+        }
+        let name = match resolver.catalog.function_by_oid(function) {
+            Some(f) => format!("{}.{}", f.schema, f.name),
+            None => format!("function {function}"),
+        };
+        collector.facts.functions.insert(name.clone());
+        collector.opaque(OpaqueReason::UntrustedFunction(name));
+    }
+
+    /// Records the implicit code of everything that the query string uses. Called once, after the
+    /// last statement.
+    pub(crate) fn settle(&mut self) {
+        let catalog = self.walk.resolver.catalog;
+        if !catalog.knows_behind() {
+            return;
+        }
+        if !catalog.behind().hooks.is_empty() {
+            let maintains = self.walk.collector.facts.kinds.contains(&Kind::Maintenance);
+            // LOCK names relations but reads none of their rows.
+            let locks = self.walk.collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
+            let read = if locks { Vec::new() } else { self.walk.collector.read_oids() };
+            for oid in read {
+                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
+                self.behind_read(relation, maintains);
+            }
+            for (oid, columns) in self.walk.collector.written() {
+                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
+                self.behind_write(relation, &columns);
+            }
+        }
+        if self.walk.code.seen.defines {
+            for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
+                self.run(hook.function);
+            }
+        }
+        if self.walk.resolver.tracks_types() {
+            self.conversions();
+        }
+    }
+
+    fn behind_read(&mut self, relation: &Relation, maintains: bool) {
+        let catalog = self.walk.resolver.catalog;
+        for hook in catalog.hooks(relation.oid) {
+            match hook.event {
+                HookEvent::Virtual => self.run(hook.function),
+                HookEvent::Policy if self.walk.resolver.under_policy(relation) => {
+                    self.run(hook.function)
+                }
+                HookEvent::Write if maintains => self.hook_runs(relation, hook),
+                _ => {}
+            }
+        }
+        self.policy_columns(relation);
+    }
+
+    /// Records the columns that row security policies read. If one is masked, the set of visible
+    /// rows reveals its values (E3).
+    fn policy_columns(&mut self, relation: &Relation) {
+        let catalog = self.walk.resolver.catalog;
+        if !self.walk.resolver.under_policy(relation) {
+            return;
+        }
+        for looked_at in catalog.dependences(relation.oid).filter(|d| d.column == 0) {
+            let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
+            let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
+            if let Some(column) = column {
+                let columns = [column.name.clone()];
+                self.walk.collector.read(
+                    source,
+                    &columns,
+                    true,
+                    &self.walk.resolver,
+                    &self.walk.clause,
+                );
+                self.walk.refuse_masked(source, &columns, "row security reads masked columns");
+            }
+        }
+    }
+
+    fn behind_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
+        let catalog = self.walk.resolver.catalog;
+        let kinds = &self.walk.collector.facts.kinds;
+        let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
+        let changes = inserts || kinds.contains(&Kind::Update);
+        let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
+        let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
+        let given = |hook: &RelationHook| {
+            let column = relation.columns.iter().find(|c| c.number == hook.column);
+            column.is_some_and(|c| columns.contains(&c.name))
+        };
+        for hook in catalog.hooks(relation.oid) {
+            let runs = match hook.event {
+                HookEvent::Default => self.walk.code.seen.defaults || (inserts && !given(hook)),
+                // A table that is altered or refreshed may have all rows written and all indexes built anew.
+                HookEvent::Generated | HookEvent::Write => changes || rebuilds,
+                HookEvent::Policy => fires && self.walk.resolver.under_policy(relation),
+                HookEvent::Trigger | HookEvent::Rule => fires,
+                HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
+            };
+            if runs {
+                self.hook_runs(relation, hook);
+            }
+        }
+        if kinds_act(&self.walk.collector.facts.kinds) {
+            self.foreign_actions(relation.oid);
+        }
+    }
+
+    /// Records that a relation's implicit code runs. The code was approved or did not come through
+    /// an edge (see `stored_code`), so it may run; its output is checked where it becomes visible. If
+    /// the session could change its name resolution, it is analysed like any other call.
+    fn hook_runs(&mut self, relation: &Relation, hook: &RelationHook) {
+        let Analyzer { resolver, script, collector, .. } = self.walk;
+        let makes = |function| resolver.makes_temporary(function, &mut BTreeSet::new());
+        if hook.event != HookEvent::Rule
+            && resolver.finds_its_names(script)
+            && !makes(hook.function)
+        {
+            let function = resolver.catalog.function_by_oid(hook.function);
+            let of_users = function.filter(|f| f.oid >= FIRST_USER_OID);
+            collector.facts.functions.extend(of_users.map(|f| format!("{}.{}", f.schema, f.name)));
+            return;
+        }
+        match hook.event {
+            HookEvent::Trigger | HookEvent::Rule => self.fire(relation, hook),
+            _ => self.run(hook.function),
+        }
+    }
+
+    /// Records the implicit code of the relations that foreign key actions change when rows of
+    /// relation `oid` change.
+    fn foreign_actions(&mut self, oid: u32) {
+        let catalog = self.walk.resolver.catalog;
+        let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
+        while let Some(oid) = next.pop() {
+            let acting = |key: &&RelationConstraint| key.acts && key.referenced == oid;
+            for key in catalog.keys(oid).filter(acting) {
+                let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
+                if !seen.insert(key.relation) {
+                    continue;
+                }
+                next.push(key.relation);
+                next.extend(catalog.children(key.relation));
+                // PostgreSQL runs these actions as the table's owner, bypassing row security.
+                let runs = |hook: &&RelationHook| {
+                    use HookEvent as E;
+                    !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
+                };
+                for hook in catalog.hooks(relation.oid).filter(runs) {
+                    self.hook_runs(relation, hook);
+                }
+            }
+        }
+    }
+
+    fn fire(&mut self, relation: &Relation, hook: &RelationHook) {
+        let Analyzer { resolver, script, collector, code, rewriter, .. } = self.walk;
+        // The function, and what the WHEN condition calls.
+        let is_trigger = hook.event == HookEvent::Trigger;
+        let body = if is_trigger {
+            code.trigger(Some(relation), hook.function, resolver, script)
+        } else {
+            None
+        };
+        match body {
+            Some(body) => code.include(hook.function, &body, resolver, collector, rewriter),
+            _ => {
+                let name = format!("triggers of {}.{}", relation.schema, relation.name);
+                collector.opaque(OpaqueReason::UntrustedFunction(name));
+            }
+        }
+    }
+
+    /// Records the casts and domain checks that can run, given the types that the query string
+    /// uses.
+    fn conversions(&mut self) {
+        let Analyzer { resolver, script, collector, code, .. } = self.walk;
+        let catalog = resolver.catalog;
+        let behind = catalog.behind();
+        let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
+        let writes = writes.iter().any(|kind| collector.facts.kinds.contains(kind));
+        if writes {
+            code.seen.types.append(&mut code.seen.made);
+        }
+        // A new relation may have columns of any type that was read.
+        let fills_new = writes && script.has_defined(resolver);
+        code.name_types_below(resolver);
+        // A harmless function that reads relations counts too: its reads are the statement's (E3).
+        let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
+            walk.code
+                .harmless(oid, &mut walk.resolver, &walk.script)
+                .is_none_or(|facts| !facts.reads.is_empty())
+        };
+        let mut casts = Vec::new();
+        for cast in &behind.casts {
+            if harmful(self.walk, cast.function) {
+                casts.push(cast);
+            }
+        }
+        let mut domains = Vec::new();
+        for domain in &behind.domains {
+            if domain.functions.iter().any(|f| harmful(self.walk, *f)) {
+                domains.push(domain);
+            }
+        }
+        let Analyzer { resolver, collector, code, .. } = self.walk;
+        if casts.is_empty() && domains.is_empty() {
+            return;
+        }
+        let mut written: Vec<u32> = collector.written().into_iter().map(|(oid, _)| oid).collect();
+        // A value of a relation's row type can be made without the relation.
+        let rows = catalog.relations().filter(|r| code.seen.types.contains(&r.name));
+        written.extend(rows.map(|r| r.oid));
+        let mut used = collector.read_oids();
+        used.extend(&written);
+        let (used, made) = (resolver.types_of(&used), resolver.types_of(&written));
+        let involved = |walk: &Analyzer<'_>, name: &str| {
+            // The server's own types are printed without a schema.
+            let (_, last) = split(name);
+            !name.contains('.') || used.contains_key(name) || walk.code.seen.types.contains(&last)
+        };
+        for cast in casts {
+            if involved(self.walk, &cast.source) && involved(self.walk, &cast.target) {
+                self.run(cast.function);
+            }
+        }
+        for domain in domains {
+            let (_, last) = split(&domain.name);
+            let inside = |inside: &bool| *inside || self.walk.code.seen.mixing || fills_new;
+            let read = used.get(&domain.name).is_some_and(inside);
+            if read || made.contains_key(&domain.name) || self.walk.code.seen.types.contains(&last)
+            {
+                domain.functions.iter().for_each(|f| self.run(*f));
+            }
+        }
+    }
+
+    /// Records that every stored value of a domain is read and checked again.
+    pub(crate) fn values_of_domain(&mut self, name: &[String]) {
+        let catalog = self.walk.resolver.catalog;
+        let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
+        let meant = |domain: &&UserDomain| {
+            let (of, called) = split(&domain.name);
+            called == *last && schema.is_none_or(|schema| *schema == of)
+        };
+        for domain in catalog.behind().domains.iter().filter(meant) {
+            domain.functions.iter().for_each(|function| self.run(*function));
+            for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
+                if self.walk.resolver.types_of(&[relation.oid]).contains_key(&domain.name) {
+                    // The domain may be nested in any user-defined type, so count all such columns.
+                    let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
+                    let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
+                    self.walk.reads_rows(Some(relation), &columns);
+                }
+            }
+        }
+    }
+}
+
+impl CodeTracker {
     /// Records a use of a type name.
-    pub(crate) fn see_type(&mut self, name: &pb::TypeName) {
+    pub(crate) fn see_type(
+        &mut self,
+        name: &pb::TypeName,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+    ) {
         if !name.typmods.iter().all(is_modifier) {
             // PostgreSQL rejects this, and the deparser aborts the process on it if its assertions
             // are enabled.
             let why = "type modifiers must be simple constants or identifiers";
-            self.opaque(OpaqueReason::Syntax(why.to_owned()));
+            collector.opaque(OpaqueReason::Syntax(why.to_owned()));
         }
         if let Some(name) = name.names.last().and_then(parse::string)
-            && self.tracks_types()
+            && resolver.tracks_types()
         {
             self.seen.types.insert(name.to_owned());
         }
@@ -69,9 +413,9 @@ impl Analyzer<'_> {
     }
 
     /// Records a call, which may be a function-style cast.
-    pub(crate) fn see_call(&mut self, name: &str) {
+    pub(crate) fn see_call(&mut self, name: &str, resolver: &NameResolver<'_>) {
         self.seen.mixing |= makes_rows(name);
-        if self.tracks_types() {
+        if resolver.tracks_types() {
             self.seen.types.insert(name.to_owned());
         }
     }
@@ -91,21 +435,39 @@ impl Analyzer<'_> {
         self.seen.defines = true;
     }
 
-    /// Records that indexes are rebuilt by a statement that does not name their table.
-    pub(crate) fn rebuild_any(&mut self) {
-        let catalog = self.catalog;
-        for hook in catalog.behind().hooks.iter().filter(|hook| hook.event == HookEvent::Write) {
-            match catalog.relation_by_oid(hook.relation) {
-                Some(relation) => self.hook_runs(relation, hook),
-                None => self.run(hook.function),
-            }
+    /// Records every word of a function body as a possible type name, because the types of its
+    /// variables are not reported separately.
+    pub(crate) fn code_words(&mut self, text: &str, resolver: &NameResolver<'_>) {
+        if resolver.tracks_types() {
+            let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+            self.seen.types.extend(words.map(str::to_lowercase));
         }
     }
 
+    /// Adds the base types of all named domains, because a domain value is built from a value of
+    /// its base type.
+    fn name_types_below(&mut self, resolver: &NameResolver<'_>) {
+        let domains = &resolver.catalog.behind().domains;
+        loop {
+            let below = domains.iter().filter(|d| self.seen.types.contains(&split(&d.name).1));
+            let below: Vec<String> = below.map(|d| last_of(&d.base)).collect();
+            let before = self.seen.types.len();
+            self.seen.types.extend(below);
+            if self.seen.types.len() == before {
+                return;
+            }
+        }
+    }
+}
+
+impl NameResolver<'_> {
     /// Returns true if implicit code resolves names as intended: the search path is the role's
     /// default or unambiguous, and no temporary relation shadows a relation or a type.
-    fn finds_its_names(&self) -> bool {
-        if self.names_changed || self.has_defined() || !self.names.standard_conforming_strings {
+    fn finds_its_names(&self, script: &ScriptEffects) -> bool {
+        if script.names_changed
+            || script.has_defined(self)
+            || !self.names.standard_conforming_strings
+        {
             return false;
         }
         let catalog = self.catalog.base();
@@ -189,339 +551,15 @@ impl Analyzer<'_> {
                 && catalog.relations().iter().any(folds))
     }
 
-    /// Records every word of a function body as a possible type name, because the types of its
-    /// variables are not reported separately.
-    pub(crate) fn code_words(&mut self, text: &str) {
-        if self.tracks_types() {
-            let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-            self.seen.types.extend(words.map(str::to_lowercase));
-        }
-    }
-
     fn tracks_types(&self) -> bool {
         let behind = self.catalog.behind();
         !behind.casts.is_empty() || !behind.domains.is_empty()
-    }
-
-    /// Records a use of an operator, given its name as it appears in the parse tree.
-    pub(crate) fn operator(&mut self, name: &[Node]) {
-        match name {
-            [] => {}
-            [name] => match parse::string(name) {
-                Some("BETWEEN" | "NOT BETWEEN" | "BETWEEN SYMMETRIC" | "NOT BETWEEN SYMMETRIC") => {
-                    for name in ["<", "<=", ">=", ">"] {
-                        self.operator_named(name);
-                    }
-                }
-                Some(name) => self.operator_named(name),
-                None => self.opaque(OpaqueReason::UnknownNode("an operator".into())),
-            },
-            _ => {
-                let name = parse::strings(name);
-                if let [.., schema, operator] = name.as_slice()
-                    && schema != "pg_catalog"
-                {
-                    self.operator_in(schema, operator);
-                }
-            }
-        }
-    }
-
-    /// Records a use of an unqualified operator. Every visible user-defined operator of that name
-    /// counts as called.
-    pub(crate) fn operator_named(&mut self, name: &str) {
-        let catalog = self.catalog;
-        if catalog.operators_named(name).next().is_none() {
-            return;
-        }
-        let all = self.names_changed || self.in_view() || qualify::is_path_unsure(self);
-        let visible: Vec<u32> = {
-            let path: Vec<&str> = self.names.path().collect();
-            catalog
-                .operators_named(name)
-                .filter(|o| all || path.contains(&o.schema.as_str()))
-                .map(|o| o.function)
-                .collect()
-        };
-        for function in visible {
-            self.run(function);
-        }
-    }
-
-    fn operator_in(&mut self, schema: &str, name: &str) {
-        let catalog = self.catalog;
-        let mut found = false;
-        for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
-            found = true;
-            self.run(operator.function);
-        }
-        if !found {
-            let name = format!("operator {schema}.{name}");
-            self.opaque(OpaqueReason::UntrustedFunction(name));
-        }
-    }
-
-    /// Records a call of a user-defined function. The statement is opaque unless the function is
-    /// known to be harmless.
-    pub(crate) fn run(&mut self, function: u32) {
-        self.ran_code |= function >= FIRST_USER_OID && !self.is_compiled(function);
-        if let Some(body) = self.harmless(function) {
-            return self.include(function, &body);
-        }
-        let name = match self.catalog.function_by_oid(function) {
-            Some(f) => format!("{}.{}", f.schema, f.name),
-            None => format!("function {function}"),
-        };
-        self.facts.functions.insert(name.clone());
-        self.opaque(OpaqueReason::UntrustedFunction(name));
-    }
-
-    /// Records the implicit code of everything that the query string uses. Called once, after the
-    /// last statement.
-    pub(crate) fn settle(&mut self) {
-        let catalog = self.catalog;
-        if !catalog.knows_behind() {
-            return;
-        }
-        if !catalog.behind().hooks.is_empty() {
-            let maintains = self.facts.kinds.contains(&Kind::Maintenance);
-            // LOCK names relations but reads none of their rows.
-            let locks = self.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
-            let read = if locks { Vec::new() } else { self.read_oids() };
-            for oid in read {
-                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.behind_read(relation, maintains);
-            }
-            for (oid, columns) in self.written() {
-                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.behind_write(relation, &columns);
-            }
-        }
-        if self.seen.defines {
-            for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
-                self.run(hook.function);
-            }
-        }
-        if self.tracks_types() {
-            self.conversions();
-        }
-    }
-
-    fn behind_read(&mut self, relation: &Relation, maintains: bool) {
-        let catalog = self.catalog;
-        for hook in catalog.hooks(relation.oid) {
-            match hook.event {
-                HookEvent::Virtual => self.run(hook.function),
-                HookEvent::Policy if self.under_policy(relation) => self.run(hook.function),
-                HookEvent::Write if maintains => self.hook_runs(relation, hook),
-                _ => {}
-            }
-        }
-        self.policy_columns(relation);
     }
 
     /// Returns true if row security applies to this session's reads of `relation`.
     fn under_policy(&self, relation: &Relation) -> bool {
         let forced = self.catalog.hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
         relation.row_security && (forced || relation.owner != self.names.role)
-    }
-
-    /// Records the columns that row security policies read. If one is masked, the set of visible
-    /// rows reveals its values (E3).
-    fn policy_columns(&mut self, relation: &Relation) {
-        let catalog = self.catalog;
-        if !self.under_policy(relation) {
-            return;
-        }
-        for looked_at in catalog.dependences(relation.oid).filter(|d| d.column == 0) {
-            let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
-            let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
-            if let Some(column) = column {
-                let columns = [column.name.clone()];
-                self.read(source, &columns, true);
-                self.refuse_masked(source, &columns, "row security reads masked columns");
-            }
-        }
-    }
-
-    fn behind_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
-        let catalog = self.catalog;
-        let kinds = &self.facts.kinds;
-        let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
-        let changes = inserts || kinds.contains(&Kind::Update);
-        let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
-        let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
-        let given = |hook: &RelationHook| {
-            let column = relation.columns.iter().find(|c| c.number == hook.column);
-            column.is_some_and(|c| columns.contains(&c.name))
-        };
-        for hook in catalog.hooks(relation.oid) {
-            let runs = match hook.event {
-                HookEvent::Default => self.seen.defaults || (inserts && !given(hook)),
-                // A table that is altered or refreshed may have all rows written and all indexes built anew.
-                HookEvent::Generated | HookEvent::Write => changes || rebuilds,
-                HookEvent::Policy => fires && self.under_policy(relation),
-                HookEvent::Trigger | HookEvent::Rule => fires,
-                HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
-            };
-            if runs {
-                self.hook_runs(relation, hook);
-            }
-        }
-        if kinds_act(&self.facts.kinds) {
-            self.foreign_actions(relation.oid);
-        }
-    }
-
-    /// Records that a relation's implicit code runs. The code was approved or did not come through
-    /// an edge (see `stored_code`), so it may run; its output is checked where it becomes visible. If
-    /// the session could change its name resolution, it is analysed like any other call.
-    fn hook_runs(&mut self, relation: &Relation, hook: &RelationHook) {
-        let makes = |function| self.makes_temporary(function, &mut BTreeSet::new());
-        if hook.event != HookEvent::Rule && self.finds_its_names() && !makes(hook.function) {
-            let function = self.catalog.function_by_oid(hook.function);
-            let of_users = function.filter(|f| f.oid >= FIRST_USER_OID);
-            self.facts.functions.extend(of_users.map(|f| format!("{}.{}", f.schema, f.name)));
-            return;
-        }
-        match hook.event {
-            HookEvent::Trigger | HookEvent::Rule => self.fire(relation, hook),
-            _ => self.run(hook.function),
-        }
-    }
-
-    /// Records the implicit code of the relations that foreign key actions change when rows of
-    /// relation `oid` change.
-    fn foreign_actions(&mut self, oid: u32) {
-        let catalog = self.catalog;
-        let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
-        while let Some(oid) = next.pop() {
-            let acting = |key: &&RelationConstraint| key.acts && key.referenced == oid;
-            for key in catalog.keys(oid).filter(acting) {
-                let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
-                if !seen.insert(key.relation) {
-                    continue;
-                }
-                next.push(key.relation);
-                next.extend(catalog.children(key.relation));
-                // PostgreSQL runs these actions as the table's owner, bypassing row security.
-                let runs = |hook: &&RelationHook| {
-                    use HookEvent as E;
-                    !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
-                };
-                for hook in catalog.hooks(relation.oid).filter(runs) {
-                    self.hook_runs(relation, hook);
-                }
-            }
-        }
-    }
-
-    fn fire(&mut self, relation: &Relation, hook: &RelationHook) {
-        // The function, and what the WHEN condition calls.
-        let is_trigger = hook.event == HookEvent::Trigger;
-        let body = if is_trigger { self.trigger(Some(relation), hook.function) } else { None };
-        match body {
-            Some(body) => self.include(hook.function, &body),
-            _ => {
-                let name = format!("triggers of {}.{}", relation.schema, relation.name);
-                self.opaque(OpaqueReason::UntrustedFunction(name));
-            }
-        }
-    }
-
-    /// Records the casts and domain checks that can run, given the types that the query string
-    /// uses.
-    fn conversions(&mut self) {
-        let catalog = self.catalog;
-        let behind = catalog.behind();
-        let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
-        let writes = writes.iter().any(|kind| self.facts.kinds.contains(kind));
-        if writes {
-            self.seen.types.append(&mut self.seen.made);
-        }
-        // A new relation may have columns of any type that was read.
-        let fills_new = writes && self.has_defined();
-        self.name_types_below();
-        // A harmless function that reads relations counts too: its reads are the statement's (E3).
-        let harmful = |walk: &mut Self, oid: u32| {
-            walk.harmless(oid).is_none_or(|facts| !facts.reads.is_empty())
-        };
-        let mut casts = Vec::new();
-        for cast in &behind.casts {
-            if harmful(self, cast.function) {
-                casts.push(cast);
-            }
-        }
-        let mut domains = Vec::new();
-        for domain in &behind.domains {
-            if domain.functions.iter().any(|f| harmful(self, *f)) {
-                domains.push(domain);
-            }
-        }
-        if casts.is_empty() && domains.is_empty() {
-            return;
-        }
-        let mut written: Vec<u32> = self.written().into_iter().map(|(oid, _)| oid).collect();
-        // A value of a relation's row type can be made without the relation.
-        let rows = catalog.relations().filter(|r| self.seen.types.contains(&r.name));
-        written.extend(rows.map(|r| r.oid));
-        let mut used = self.read_oids();
-        used.extend(&written);
-        let (used, made) = (self.types_of(&used), self.types_of(&written));
-        let involved = |walk: &Self, name: &str| {
-            // The server's own types are printed without a schema.
-            let (_, last) = split(name);
-            !name.contains('.') || used.contains_key(name) || walk.seen.types.contains(&last)
-        };
-        for cast in casts {
-            if involved(self, &cast.source) && involved(self, &cast.target) {
-                self.run(cast.function);
-            }
-        }
-        for domain in domains {
-            let (_, last) = split(&domain.name);
-            let inside = |inside: &bool| *inside || self.seen.mixing || fills_new;
-            let read = used.get(&domain.name).is_some_and(inside);
-            if read || made.contains_key(&domain.name) || self.seen.types.contains(&last) {
-                domain.functions.iter().for_each(|f| self.run(*f));
-            }
-        }
-    }
-
-    /// Adds the base types of all named domains, because a domain value is built from a value of
-    /// its base type.
-    fn name_types_below(&mut self) {
-        let domains = &self.catalog.behind().domains;
-        loop {
-            let below = domains.iter().filter(|d| self.seen.types.contains(&split(&d.name).1));
-            let below: Vec<String> = below.map(|d| last_of(&d.base)).collect();
-            let before = self.seen.types.len();
-            self.seen.types.extend(below);
-            if self.seen.types.len() == before {
-                return;
-            }
-        }
-    }
-
-    /// Records that every stored value of a domain is read and checked again.
-    pub(crate) fn values_of_domain(&mut self, name: &[String]) {
-        let catalog = self.catalog;
-        let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
-        let meant = |domain: &&UserDomain| {
-            let (of, called) = split(&domain.name);
-            called == *last && schema.is_none_or(|schema| *schema == of)
-        };
-        for domain in catalog.behind().domains.iter().filter(meant) {
-            domain.functions.iter().for_each(|function| self.run(*function));
-            for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
-                if self.types_of(&[relation.oid]).contains_key(&domain.name) {
-                    // The domain may be nested in any user-defined type, so count all such columns.
-                    let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
-                    let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
-                    self.reads_rows(Some(relation), &columns);
-                }
-            }
-        }
     }
 
     /// Returns the column types of `relations` and their component types. The flag is true if the

@@ -7,84 +7,14 @@ use std::rc::Rc;
 use pg_query::protobuf as pb;
 use writ_model::{Relation, StatementFacts};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
 use crate::resolve::search_path::NameContext;
-use crate::routines::plpgsql::SqlFragment;
-use crate::routines::{function_bodies, plpgsql};
+use crate::routines::function_bodies;
+use crate::routines::plpgsql::{self, SqlFragment};
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
-    /// Returns the reads and calls of a trigger function on `relation`, or `None` if it may do
-    /// anything else. Without a relation, NEW and OLD may have any columns.
-    pub(crate) fn trigger(
-        &mut self,
-        relation: Option<&Relation>,
-        oid: u32,
-    ) -> Option<Rc<StatementFacts>> {
-        let catalog = self.catalog;
-        let function = catalog.function_by_oid(oid)?;
-        if function.language != "plpgsql" {
-            return self.harmless(oid);
-        }
-        let body = catalog.body(oid).filter(|b| b.trigger)?;
-        let names = self.names_inside(function, body, false)?;
-        self.trigger_code(relation, body.body.as_deref()?, &names)
-    }
-
-    /// Like `trigger`, given the body of the trigger function.
-    pub(crate) fn trigger_code(
-        &mut self,
-        relation: Option<&Relation>,
-        text: &str,
-        names: &NameContext,
-    ) -> Option<Rc<StatementFacts>> {
-        let catalog = self.catalog;
-        let row = |alias: &str| match relation {
-            Some(relation) => RangeEntry::relation(catalog, relation, alias, true),
-            None => RangeEntry::derived(alias),
-        };
-        self.plpgsql(text, None, &[row("new"), row("old")], names)
-    }
-
-    /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
-    ///
-    /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
-    /// further names with fields, such as NEW and OLD.
-    pub(crate) fn plpgsql(
-        &mut self,
-        text: &str,
-        arguments: Option<&[String]>,
-        given: &[RangeEntry],
-        names: &NameContext,
-    ) -> Option<Rc<StatementFacts>> {
-        let levels = limits::check(text).ok()?;
-        if !function_bodies::reads_alike(text) || !self.fits(levels) {
-            return None;
-        }
-        let body = plpgsql::parse(text, arguments)?;
-        self.inside(names, false, |below| {
-            let is_new = |name: &&String| given.iter().all(|entry| entry.alias != **name);
-            let mut entries: Vec<RangeEntry> = body
-                .variables
-                .iter()
-                .filter(is_new)
-                .map(|name| RangeEntry::derived(name))
-                .collect();
-            entries.extend(given.iter().cloned());
-            entries.iter_mut().for_each(|entry| entry.unqualified = false);
-            let variables = body.variables.iter().cloned().collect();
-            entries.push(RangeEntry {
-                source: RangeSource::Known(variables),
-                ..RangeEntry::derived("")
-            });
-            let entries = entries.into_iter().map(Rc::new).collect();
-            below.levels.push(QueryLevel { entries, has_variables: true, ..QueryLevel::default() });
-            below.code_words(text);
-            body.pieces.iter().all(|piece| below.piece(piece))
-        })
-    }
-
     pub(crate) fn piece(&mut self, piece: &SqlFragment) -> bool {
         match piece {
             SqlFragment::Value(value) => {
@@ -103,5 +33,93 @@ impl Analyzer<'_> {
                 true
             }),
         }
+    }
+}
+
+impl CodeTracker {
+    /// Returns the reads and calls of a trigger function on `relation`, or `None` if it may do
+    /// anything else. Without a relation, NEW and OLD may have any columns.
+    pub(crate) fn trigger(
+        &mut self,
+        relation: Option<&Relation>,
+        oid: u32,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let catalog = resolver.catalog;
+        let function = catalog.function_by_oid(oid)?;
+        if function.language != "plpgsql" {
+            return self.harmless(oid, resolver, script);
+        }
+        let body = catalog.body(oid).filter(|b| b.trigger)?;
+        let names = self.names_inside(function, body, false, resolver)?;
+        self.trigger_code(relation, body.body.as_deref()?, &names, resolver, script)
+    }
+
+    /// Like `trigger`, given the body of the trigger function.
+    pub(crate) fn trigger_code(
+        &mut self,
+        relation: Option<&Relation>,
+        text: &str,
+        names: &NameContext,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let catalog = resolver.catalog;
+        let row = |alias: &str| match relation {
+            Some(relation) => RangeEntry::relation(catalog, relation, alias, true),
+            None => RangeEntry::derived(alias),
+        };
+        self.plpgsql(text, None, &[row("new"), row("old")], names, resolver, script)
+    }
+
+    /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
+    ///
+    /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
+    /// further names with fields, such as NEW and OLD.
+    pub(crate) fn plpgsql(
+        &mut self,
+        text: &str,
+        arguments: Option<&[String]>,
+        given: &[RangeEntry],
+        names: &NameContext,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        let levels = limits::check(text).ok()?;
+        if !function_bodies::reads_alike(text) || !resolver.fits(levels) {
+            return None;
+        }
+        let body = plpgsql::parse(text, arguments)?;
+        self.inside(
+            names,
+            false,
+            |below| {
+                let is_new = |name: &&String| given.iter().all(|entry| entry.alias != **name);
+                let mut entries: Vec<RangeEntry> = body
+                    .variables
+                    .iter()
+                    .filter(is_new)
+                    .map(|name| RangeEntry::derived(name))
+                    .collect();
+                entries.extend(given.iter().cloned());
+                entries.iter_mut().for_each(|entry| entry.unqualified = false);
+                let variables = body.variables.iter().cloned().collect();
+                entries.push(RangeEntry {
+                    source: RangeSource::Known(variables),
+                    ..RangeEntry::derived("")
+                });
+                let entries = entries.into_iter().map(Rc::new).collect();
+                below.resolver.levels.push(QueryLevel {
+                    entries,
+                    has_variables: true,
+                    ..QueryLevel::default()
+                });
+                below.code.code_words(text, &below.resolver);
+                body.pieces.iter().all(|piece| below.piece(piece))
+            },
+            resolver,
+            script,
+        )
     }
 }

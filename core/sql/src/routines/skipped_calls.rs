@@ -8,17 +8,21 @@ use std::collections::BTreeSet;
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{CodeTracker, FactCollector};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::ClearLocations;
 
 /// Marks the statement as opaque if `tree` has a call that the analysis did not reach.
-pub(crate) fn refuse(walk: &mut Analyzer<'_>, tree: pb::ParseResult) {
+pub(crate) fn refuse(code: &CodeTracker, tree: pb::ParseResult, collector: &mut FactCollector) {
     // The analysis stops at what it does not know, and does not look into code that needs an approval anyway.
-    let is_complete = walk.facts.defined.code.is_empty()
-        && walk.facts.opaque.iter().all(|why| matches!(why, OpaqueReason::UntrustedFunction(_)));
-    if is_complete && let Some(name) = find(tree, &walk.seen.calls) {
-        walk.opaque(OpaqueReason::UnknownNode(format!("a call of {name} in this clause")));
+    let is_complete = collector.facts.defined.code.is_empty()
+        && collector
+            .facts
+            .opaque
+            .iter()
+            .all(|why| matches!(why, OpaqueReason::UntrustedFunction(_)));
+    if is_complete && let Some(name) = find(tree, &code.seen.calls) {
+        collector.opaque(OpaqueReason::UnknownNode(format!("a call of {name} in this clause")));
     }
 }
 

@@ -5,7 +5,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 use writ_model::catalog::FIRST_USER_OID;
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver};
 use crate::syntax_tree::parse;
 
 /// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
@@ -37,40 +37,47 @@ impl Analyzer<'_> {
     /// Records the user-defined functions that an older server would call where this grammar sees
     /// syntax.
     pub(crate) fn older_call(&mut self, node: &NodeEnum) {
-        let catalog = self.catalog;
+        let catalog = self.resolver.catalog;
         if catalog.base().server_version_num >= FIRST_WITH_ALL {
             return;
         }
         for name in older_name(node).unwrap_or_default() {
             let of_users = |oid: u32| oid >= FIRST_USER_OID;
-            if self.made_functions.contains(*name)
+            if self.script.made_functions.contains(*name)
                 || catalog.functions_named(name).any(|f| of_users(f.oid))
             {
                 self.function_name(&[(*name).to_owned()], None);
             }
         }
     }
+}
 
+impl FactCollector {
     /// Checks a call that may take an advisory lock. One lock is fine, and so are a few for rows
     /// taken from a queue. One lock per row of a large table fills PostgreSQL's lock table, which
     /// blocks even new connections.
-    pub(crate) fn advisory_lock(&mut self, name: &str) {
+    pub(crate) fn advisory_lock(
+        &mut self,
+        name: &str,
+        resolver: &mut NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
         let locks = name.contains("advisory") && name.contains("lock") && !name.contains("unlock");
-        let rows = self.levels.iter().any(|level| !level.entries.is_empty());
-        if locks && rows && !self.takes_few {
+        let rows = resolver.levels.iter().any(|level| !level.entries.is_empty());
+        if locks && rows && !clause.takes_few {
             self.locks_each_row();
-        } else if let Some(level) = self.levels.last_mut() {
+        } else if let Some(level) = resolver.levels.last_mut() {
             level.locks |= locks;
         }
     }
 
     /// Passes a subquery's advisory locks on to the enclosing query. A correlated subquery takes
     /// them again for each outer row.
-    pub(crate) fn locks_within(&mut self, correlated: bool) {
+    pub(crate) fn locks_within(&mut self, correlated: bool, resolver: &mut NameResolver<'_>) {
         if correlated {
             return self.locks_each_row();
         }
-        if let Some(around) = self.levels.last_mut() {
+        if let Some(around) = resolver.levels.last_mut() {
             around.locks = true;
         }
     }

@@ -153,7 +153,8 @@ pub(crate) fn analyze_body(
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
         _ => return None,
     };
-    let names = Analyzer::new(catalog.into(), names, None).names_inside(function, body, false)?;
+    let mut walk = Analyzer::new(catalog.into(), names, None);
+    let names = walk.code.names_inside(function, body, false, &walk.resolver)?;
     let mut walk = Analyzer::new(catalog.into(), &names, None);
     // Variables are unknown names here. That does not affect which relations are written.
     let is_known = pieces.iter().all(|piece| walk.piece(piece));

@@ -43,14 +43,14 @@ impl Analysis {
                     _ => walk.statement(statement),
                 }
             }
-            if walk.facts.settings.contains(APPLICATION_NAME) {
+            if walk.collector.facts.settings.contains(APPLICATION_NAME) {
                 return Err(elsewhere());
             }
             if !changed {
                 return Ok(Some(None));
             }
             let unprintable = |r: &&OpaqueReason| matches!(r, OpaqueReason::Syntax(_));
-            if let Some(reason) = walk.facts.opaque.iter().find(unprintable) {
+            if let Some(reason) = walk.collector.facts.opaque.iter().find(unprintable) {
                 return Err(reason.clone());
             }
             parse::print(tree).map(|text| Some(Some(text)))

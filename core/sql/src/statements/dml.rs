@@ -3,7 +3,9 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{
+    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
+};
 use crate::masking::equality_filters::put_back;
 use crate::masking::mask_write_back::omission;
 use crate::resolve::scope::{RangeEntry, RangeSource};
@@ -14,14 +16,244 @@ use crate::statements::{on_conflict, persisted_reads};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
+    fn write_target(&mut self, found: Option<&Relation>, entry: &RangeEntry, columns: &[String]) {
+        let Some(found) = found else { return };
+        let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
+        self.walk.write(found, columns, only);
+    }
+
+    fn returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
+        let Some(clause) = clause else { return };
+        self.walk.collector.facts.rows.returns = true;
+        let mut names = vec!["old".to_owned(), "new".to_owned()];
+        for option in &clause.options {
+            if let Some(NodeEnum::ReturningOption(option)) = &option.node {
+                names.push(option.value.clone());
+            }
+        }
+        for alias in names {
+            // A rule's OLD and NEW come first.
+            if self.walk.resolver.entry(None, &alias).is_none() {
+                let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
+                self.walk.resolver.push(entry);
+            }
+        }
+        if self.walk.rewriter.masks.is_some() {
+            self.walk.resolver.expand_returning(clause, target);
+        }
+        let before = std::mem::replace(&mut self.walk.clause.returning, true);
+        clause.exprs.children(self.walk);
+        self.walk.clause.returning = before;
+    }
+
+    pub(crate) fn insert(&mut self, insert: &mut pb::InsertStmt) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        collector.kind(StatementKind::Insert, clause);
+        collector.shown_by_rows(insert, resolver, script, clause);
+        let kept = persisted_reads::inserts(insert.select_stmt.as_deref_mut());
+        collector.keeps_rows(kept, clause);
+        self.walk.level(|walk| {
+            walk.with(insert.with_clause.as_mut());
+            insert.select_stmt.children(walk);
+            let Some(relation) = insert.relation.as_ref() else { return };
+            walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
+            if insert.on_conflict_clause.is_some() && insert.returning_clause.is_some() {
+                walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
+            }
+            let (found, entry) =
+                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            let mut columns = assigned(&insert.cols);
+            if columns.is_empty() {
+                // Columns without a value at the end of the list get their defaults.
+                walk.code.see_defaults();
+                columns = all_columns(found.as_ref());
+                // Columns without a value take their default.
+                columns.truncate(values_of(insert.select_stmt.as_deref()));
+            }
+            for column in &mut insert.cols {
+                subscripts(walk, column);
+            }
+            walk.resolver.push(entry.clone());
+            if let Some(conflict) = insert.on_conflict_clause.as_mut() {
+                walk.collector.offered.note(conflict, found.as_ref());
+                let updates = on_conflict::updates(conflict);
+                walk.dml().infer(conflict.infer.as_deref_mut(), &entry, updates);
+                let excluded = RangeEntry::derived("excluded");
+                walk.resolver.push(RangeEntry { unqualified: false, ..excluded });
+                columns.extend(assigned(&conflict.target_list));
+                let kept = persisted_reads::assigns(&mut conflict.target_list, true);
+                walk.collector.keeps_rows(kept, &walk.clause);
+                let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
+                omission::repeat_excluded(
+                    walk,
+                    &mut conflict.target_list,
+                    found.as_ref(),
+                    proposed,
+                );
+                let target = (found.as_ref(), &entry);
+                walk.dml().assignments(&mut conflict.target_list, target, &mut insert.with_clause);
+                conflict.where_clause.children(walk);
+                // RETURNING cannot see `excluded`, and the target may have that name.
+                if let Some(level) = walk.resolver.levels.last_mut() {
+                    level.entries.pop();
+                }
+            }
+            walk.dml().write_target(found.as_ref(), &entry, &columns);
+            walk.dml().refuse_new_masks(insert, found.as_ref());
+            walk.dml().returning(insert.returning_clause.as_mut(), &entry);
+        });
+    }
+
+    /// Analyses the conflict target of ON CONFLICT. `updates` is true for DO UPDATE, whose change
+    /// identifies the conflicting row.
+    fn infer(&mut self, infer: Option<&mut pb::InferClause>, entry: &RangeEntry, updates: bool) {
+        let Some(infer) = infer else { return };
+        if !infer.conname.is_empty() && updates {
+            // Which columns the constraint covers is not known here.
+            self.walk.read_entry(entry, None);
+        }
+        for element in &infer.index_elems {
+            if let Some(NodeEnum::IndexElem(element)) = &element.node
+                && !element.name.is_empty()
+                && updates
+            {
+                // Learning which row has a value is a read of the column. Learning only that some
+                // row has it is counted.
+                self.walk.read_entry(entry, Some(&element.name));
+            }
+        }
+        infer.children(self.walk);
+    }
+
+    pub(crate) fn update(&mut self, update: &mut pb::UpdateStmt) {
+        self.walk.collector.kind(StatementKind::Update, &self.walk.clause);
+        self.walk.level(|walk| {
+            walk.with(update.with_clause.as_mut());
+            let Some(relation) = update.relation.as_ref() else { return };
+            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) =
+                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            let condition = update.where_clause.as_deref();
+            let set = assigned(&update.target_list);
+            let does = WriteAction::Sets(&set);
+            walk.dml().shown_by_condition(condition, relation, (found.as_ref(), &entry), does);
+            walk.dml().write_target(found.as_ref(), &entry, &set);
+            let alone = update.from_clause.is_empty();
+            let kept = persisted_reads::assigns(&mut update.target_list, alone);
+            walk.collector.keeps_rows(kept, &walk.clause);
+            walk.resolver.push(entry.clone());
+            walk.dml().ranges_of_write(&mut update.from_clause, update.where_clause.as_deref_mut());
+            walk.dml().assignments(
+                &mut update.target_list,
+                (found.as_ref(), &entry),
+                &mut update.with_clause,
+            );
+            walk.dml().changed_where(&mut update.where_clause, &mut update.from_clause, &entry);
+            walk.dml().returning(update.returning_clause.as_mut(), &entry);
+        });
+    }
+
+    pub(crate) fn delete(&mut self, delete: &mut pb::DeleteStmt) {
+        self.walk.collector.kind(StatementKind::Delete, &self.walk.clause);
+        self.walk.level(|walk| {
+            walk.with(delete.with_clause.as_mut());
+            let Some(relation) = delete.relation.as_ref() else { return };
+            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) =
+                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            let condition = delete.where_clause.as_deref();
+            let target = (found.as_ref(), &entry);
+            walk.dml().shown_by_condition(condition, relation, target, WriteAction::Deletes);
+            let before = std::mem::replace(&mut walk.clause.removing, true);
+            walk.dml().write_target(found.as_ref(), &entry, &all_columns(found.as_ref()));
+            walk.clause.removing = before;
+            walk.resolver.push(entry.clone());
+            walk.dml()
+                .ranges_of_write(&mut delete.using_clause, delete.where_clause.as_deref_mut());
+            walk.dml().changed_where(&mut delete.where_clause, &mut delete.using_clause, &entry);
+            walk.dml().returning(delete.returning_clause.as_mut(), &entry);
+        });
+    }
+
+    /// Analyses the WHERE clause of an UPDATE or DELETE.
+    fn changed_where(
+        &mut self,
+        condition: &mut Option<Box<Node>>,
+        others: &mut [Node],
+        target: &RangeEntry,
+    ) {
+        let Analyzer { resolver, rewriter, .. } = self.walk;
+        rewriter.match_filters(condition, others, resolver);
+        let matched = rewriter.match_target(condition, target, resolver);
+        condition.children(self.walk);
+        put_back(condition, matched);
+    }
+
+    pub(crate) fn merge(&mut self, merge: &mut pb::MergeStmt) {
+        self.walk.collector.kind(StatementKind::Merge, &self.walk.clause);
+        // MERGE always copies rows from a source.
+        self.walk.collector.keeps_rows(true, &self.walk.clause);
+        self.walk.level(|walk| {
+            walk.with(merge.with_clause.as_mut());
+            let Some(relation) = merge.relation.as_ref() else { return };
+            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) =
+                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            walk.dml().shown_by_clauses(merge, relation, found.as_ref(), &entry);
+            // The target's rows are read for matching, whatever the actions are.
+            if let Some(found) = &found {
+                walk.collector.read(found, &[], !relation.inh, &walk.resolver, &walk.clause);
+            }
+            walk.resolver.push(entry.clone());
+            if let Some(source) = merge.source_relation.as_mut() {
+                walk.range(source);
+            }
+            merge.join_condition.children(walk);
+            let mut columns = Vec::new();
+            // A WHEN NOT MATCHED clause sees only the source or only the target.
+            let before = walk.resolver.set_partly_visible(true);
+            for clause in &mut merge.merge_when_clauses {
+                let Some(NodeEnum::MergeWhenClause(clause)) = clause.node.as_mut() else {
+                    continue;
+                };
+                let named = assigned(&clause.target_list);
+                let all = named.is_empty();
+                columns.extend(if all { all_columns(found.as_ref()) } else { named });
+                if clause.command_type() == pb::CmdType::CmdUpdate {
+                    let mut set = std::mem::take(&mut clause.target_list);
+                    clause.children(walk);
+                    walk.dml().assignments(
+                        &mut set,
+                        (found.as_ref(), &entry),
+                        &mut merge.with_clause,
+                    );
+                    clause.target_list = set;
+                } else {
+                    clause.children(walk);
+                }
+            }
+            walk.resolver.set_partly_visible(before);
+            walk.dml().write_target(found.as_ref(), &entry, &columns);
+            walk.dml().returning(merge.returning_clause.as_mut(), &entry);
+        });
+    }
+}
+
+impl FactCollector {
     /// Resolves the target of a write to a range entry, without recording a read or a write.
-    pub(crate) fn target(&mut self, relation: &pb::RangeVar) -> (Option<Relation>, RangeEntry) {
+    pub(crate) fn target(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) -> (Option<Relation>, RangeEntry) {
         let (alias, _) = alias_of(relation.alias.as_ref());
         let name = if alias.is_empty() { &relation.relname } else { alias };
-        match self.resolve(relation) {
+        match self.resolve(relation, resolver, script, clause) {
             ResolvedRelation::Relation(found) => {
-                let mut entry = RangeEntry::relation(self.catalog, found, alias, !relation.inh);
+                let mut entry = RangeEntry::relation(resolver.catalog, found, alias, !relation.inh);
                 entry.target = true;
                 (Some(found.clone()), entry)
             }
@@ -37,47 +269,25 @@ impl Analyzer<'_> {
     }
 
     /// Resolves the target of a write that this statement performs.
-    fn write_to(&mut self, relation: &pb::RangeVar) -> (Option<Relation>, RangeEntry) {
-        let target = self.target(relation);
+    fn write_to(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+        clause: &ClauseContext,
+    ) -> (Option<Relation>, RangeEntry) {
+        let target = self.target(relation, resolver, script, clause);
         if target.0.is_none() {
-            self.write_made(relation);
+            script.write_made(relation, resolver, self);
         }
         target
     }
+}
 
-    fn write_target(&mut self, found: Option<&Relation>, entry: &RangeEntry, columns: &[String]) {
-        let Some(found) = found else { return };
-        let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
-        self.write(found, columns, only);
-    }
-
-    fn returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
-        let Some(clause) = clause else { return };
-        self.facts.rows.returns = true;
-        let mut names = vec!["old".to_owned(), "new".to_owned()];
-        for option in &clause.options {
-            if let Some(NodeEnum::ReturningOption(option)) = &option.node {
-                names.push(option.value.clone());
-            }
-        }
-        for alias in names {
-            // A rule's OLD and NEW come first.
-            if self.entry(None, &alias).is_none() {
-                let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
-                self.push(entry);
-            }
-        }
-        if self.masks.is_some() {
-            self.expand_returning(clause, target);
-        }
-        let before = std::mem::replace(&mut self.returning, true);
-        clause.exprs.children(self);
-        self.returning = before;
-    }
-
+impl NameResolver<'_> {
     /// Expands `*` in RETURNING, so that each column can be replaced by its mask. Gives columns
     /// explicit output names, so that masking does not rename them.
-    fn expand_returning(&mut self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
+    fn expand_returning(&self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
         let RangeSource::Relation { columns: Some(columns), .. } = &target.source else { return };
         let alone = self
             .levels
@@ -107,187 +317,6 @@ impl Analyzer<'_> {
                 _ => clause.exprs.push(node),
             }
         }
-    }
-
-    pub(crate) fn insert(&mut self, insert: &mut pb::InsertStmt) {
-        self.kind(StatementKind::Insert);
-        self.shown_by_rows(insert);
-        let kept = persisted_reads::inserts(insert.select_stmt.as_deref_mut());
-        self.keeps_rows(kept);
-        self.level(|walk| {
-            walk.with(insert.with_clause.as_mut());
-            insert.select_stmt.children(walk);
-            let Some(relation) = insert.relation.as_ref() else { return };
-            walk.facts.rows.upserts |= insert.on_conflict_clause.is_some();
-            if insert.on_conflict_clause.is_some() && insert.returning_clause.is_some() {
-                walk.read_made(relation);
-            }
-            let (found, entry) = walk.write_to(relation);
-            let mut columns = assigned(&insert.cols);
-            if columns.is_empty() {
-                // Columns without a value at the end of the list get their defaults.
-                walk.see_defaults();
-                columns = all_columns(found.as_ref());
-                // Columns without a value take their default.
-                columns.truncate(values_of(insert.select_stmt.as_deref()));
-            }
-            for column in &mut insert.cols {
-                subscripts(walk, column);
-            }
-            walk.push(entry.clone());
-            if let Some(conflict) = insert.on_conflict_clause.as_mut() {
-                walk.offered.note(conflict, found.as_ref());
-                let updates = on_conflict::updates(conflict);
-                walk.infer(conflict.infer.as_deref_mut(), &entry, updates);
-                let excluded = RangeEntry::derived("excluded");
-                walk.push(RangeEntry { unqualified: false, ..excluded });
-                columns.extend(assigned(&conflict.target_list));
-                let kept = persisted_reads::assigns(&mut conflict.target_list, true);
-                walk.keeps_rows(kept);
-                let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
-                omission::repeat_excluded(
-                    walk,
-                    &mut conflict.target_list,
-                    found.as_ref(),
-                    proposed,
-                );
-                let target = (found.as_ref(), &entry);
-                walk.assignments(&mut conflict.target_list, target, &mut insert.with_clause);
-                conflict.where_clause.children(walk);
-                // RETURNING cannot see `excluded`, and the target may have that name.
-                if let Some(level) = walk.levels.last_mut() {
-                    level.entries.pop();
-                }
-            }
-            walk.write_target(found.as_ref(), &entry, &columns);
-            walk.refuse_new_masks(insert, found.as_ref());
-            walk.returning(insert.returning_clause.as_mut(), &entry);
-        });
-    }
-
-    /// Analyses the conflict target of ON CONFLICT. `updates` is true for DO UPDATE, whose change
-    /// identifies the conflicting row.
-    fn infer(&mut self, infer: Option<&mut pb::InferClause>, entry: &RangeEntry, updates: bool) {
-        let Some(infer) = infer else { return };
-        if !infer.conname.is_empty() && updates {
-            // Which columns the constraint covers is not known here.
-            self.read_entry(entry, None);
-        }
-        for element in &infer.index_elems {
-            if let Some(NodeEnum::IndexElem(element)) = &element.node
-                && !element.name.is_empty()
-                && updates
-            {
-                // Learning which row has a value is a read of the column. Learning only that some
-                // row has it is counted.
-                self.read_entry(entry, Some(&element.name));
-            }
-        }
-        infer.children(self);
-    }
-
-    pub(crate) fn update(&mut self, update: &mut pb::UpdateStmt) {
-        self.kind(StatementKind::Update);
-        self.level(|walk| {
-            walk.with(update.with_clause.as_mut());
-            let Some(relation) = update.relation.as_ref() else { return };
-            walk.read_made(relation);
-            let (found, entry) = walk.write_to(relation);
-            let condition = update.where_clause.as_deref();
-            let set = assigned(&update.target_list);
-            let does = WriteAction::Sets(&set);
-            walk.shown_by_condition(condition, relation, (found.as_ref(), &entry), does);
-            walk.write_target(found.as_ref(), &entry, &set);
-            let alone = update.from_clause.is_empty();
-            let kept = persisted_reads::assigns(&mut update.target_list, alone);
-            walk.keeps_rows(kept);
-            walk.push(entry.clone());
-            walk.ranges_of_write(&mut update.from_clause, update.where_clause.as_deref_mut());
-            walk.assignments(
-                &mut update.target_list,
-                (found.as_ref(), &entry),
-                &mut update.with_clause,
-            );
-            walk.changed_where(&mut update.where_clause, &mut update.from_clause, &entry);
-            walk.returning(update.returning_clause.as_mut(), &entry);
-        });
-    }
-
-    pub(crate) fn delete(&mut self, delete: &mut pb::DeleteStmt) {
-        self.kind(StatementKind::Delete);
-        self.level(|walk| {
-            walk.with(delete.with_clause.as_mut());
-            let Some(relation) = delete.relation.as_ref() else { return };
-            walk.read_made(relation);
-            let (found, entry) = walk.write_to(relation);
-            let condition = delete.where_clause.as_deref();
-            let target = (found.as_ref(), &entry);
-            walk.shown_by_condition(condition, relation, target, WriteAction::Deletes);
-            let before = std::mem::replace(&mut walk.removing, true);
-            walk.write_target(found.as_ref(), &entry, &all_columns(found.as_ref()));
-            walk.removing = before;
-            walk.push(entry.clone());
-            walk.ranges_of_write(&mut delete.using_clause, delete.where_clause.as_deref_mut());
-            walk.changed_where(&mut delete.where_clause, &mut delete.using_clause, &entry);
-            walk.returning(delete.returning_clause.as_mut(), &entry);
-        });
-    }
-
-    /// Analyses the WHERE clause of an UPDATE or DELETE.
-    fn changed_where(
-        &mut self,
-        condition: &mut Option<Box<Node>>,
-        others: &mut [Node],
-        target: &RangeEntry,
-    ) {
-        self.match_filters(condition, others);
-        let matched = self.match_target(condition, target);
-        condition.children(self);
-        put_back(condition, matched);
-    }
-
-    pub(crate) fn merge(&mut self, merge: &mut pb::MergeStmt) {
-        self.kind(StatementKind::Merge);
-        // MERGE always copies rows from a source.
-        self.keeps_rows(true);
-        self.level(|walk| {
-            walk.with(merge.with_clause.as_mut());
-            let Some(relation) = merge.relation.as_ref() else { return };
-            walk.read_made(relation);
-            let (found, entry) = walk.write_to(relation);
-            walk.shown_by_clauses(merge, relation, found.as_ref(), &entry);
-            // The target's rows are read for matching, whatever the actions are.
-            if let Some(found) = &found {
-                walk.read(found, &[], !relation.inh);
-            }
-            walk.push(entry.clone());
-            if let Some(source) = merge.source_relation.as_mut() {
-                walk.range(source);
-            }
-            merge.join_condition.children(walk);
-            let mut columns = Vec::new();
-            // A WHEN NOT MATCHED clause sees only the source or only the target.
-            let before = walk.set_partly_visible(true);
-            for clause in &mut merge.merge_when_clauses {
-                let Some(NodeEnum::MergeWhenClause(clause)) = clause.node.as_mut() else {
-                    continue;
-                };
-                let named = assigned(&clause.target_list);
-                let all = named.is_empty();
-                columns.extend(if all { all_columns(found.as_ref()) } else { named });
-                if clause.command_type() == pb::CmdType::CmdUpdate {
-                    let mut set = std::mem::take(&mut clause.target_list);
-                    clause.children(walk);
-                    walk.assignments(&mut set, (found.as_ref(), &entry), &mut merge.with_clause);
-                    clause.target_list = set;
-                } else {
-                    clause.children(walk);
-                }
-            }
-            walk.set_partly_visible(before);
-            walk.write_target(found.as_ref(), &entry, &columns);
-            walk.returning(merge.returning_clause.as_mut(), &entry);
-        });
     }
 }
 

@@ -7,16 +7,16 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{SessionEffect, ValueRetention};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector};
 use crate::masking::{client_values, equality_filters};
 use crate::statements::tautologies::clauses;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
-impl Analyzer<'_> {
+impl FactCollector {
     /// Records that the statement persists rows that it reads, if `kept` is true.
-    pub(crate) fn keeps_rows(&mut self, kept: bool) {
-        if !kept || self.planning {
+    pub(crate) fn keeps_rows(&mut self, kept: bool, clause: &ClauseContext) {
+        if !kept || clause.planning {
             return;
         }
         let ended = self.facts.session.contains(&SessionEffect::TransactionEnd);

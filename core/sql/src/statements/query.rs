@@ -6,9 +6,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
-use crate::analyzer::Analyzer;
-use crate::masking::mask;
-use crate::masking::mask::MaskedSource;
+use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
+use crate::masking::mask::{self, MaskedSource};
 use crate::resolve::output_names;
 use crate::resolve::scope::{
     NAMES_PER_COMPARISON, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST,
@@ -26,18 +25,18 @@ pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {
 impl Analyzer<'_> {
     /// Runs `work` in a query level of its own.
     pub(crate) fn level(&mut self, work: impl FnOnce(&mut Self)) {
-        self.levels.push(QueryLevel::default());
-        let ctes = self.ctes.len();
+        self.resolver.levels.push(QueryLevel::default());
+        let ctes = self.resolver.ctes.len();
         work(self);
-        self.ctes.truncate(ctes);
-        if let Some(level) = self.levels.pop().filter(|level| level.locks) {
-            self.locks_within(level.correlated);
+        self.resolver.ctes.truncate(ctes);
+        if let Some(level) = self.resolver.levels.pop().filter(|level| level.locks) {
+            self.collector.locks_within(level.correlated, &mut self.resolver);
         }
     }
 
     pub(crate) fn outputs(&mut self, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
-            if let Some(level) = walk.levels.last_mut() {
+            if let Some(level) = walk.resolver.levels.last_mut() {
                 level.outputs = on;
             }
         };
@@ -49,31 +48,37 @@ impl Analyzer<'_> {
     /// Analyses one query.
     pub(crate) fn select_stmt(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
-            self.effect(SessionEffect::RowLocks);
+            self.collector.effect(SessionEffect::RowLocks);
         }
         self.level(|walk| {
             walk.with(select.with_clause.as_mut());
-            let pinned = walk.pins_setting(select);
-            let pinned = std::mem::replace(&mut walk.pinned_setting, pinned);
-            let few = std::mem::replace(&mut walk.takes_few, special_calls::takes_few(select));
+            let pinned =
+                walk.collector.pins_setting(select, &mut walk.resolver, &walk.script, &walk.clause);
+            let pinned = std::mem::replace(&mut walk.clause.pinned_setting, pinned);
+            let few =
+                std::mem::replace(&mut walk.clause.takes_few, special_calls::takes_few(select));
             if let Some(into) = select.into_clause.as_mut() {
-                walk.keeps_rows(true);
+                walk.collector.keeps_rows(true, &walk.clause);
                 walk.note_into(into, false);
             }
             if select.larg.is_some() || !select.values_lists.is_empty() {
-                walk.see_mixing();
+                walk.code.see_mixing();
             }
             // The arms of a set operation are queries of their own.
             select.larg.children(walk);
             select.rarg.children(walk);
-            let around = walk.ask_places(select);
+            let around = walk.rewriter.ask_places(select);
             for item in &mut select.from_clause {
                 walk.range(item);
             }
-            walk.places = around;
-            walk.write_out_stars(select);
-            walk.group_dependents(select);
-            walk.match_filters(&mut select.where_clause, &mut select.from_clause);
+            walk.rewriter.places = around;
+            walk.rewriter.write_out_stars(select, &mut walk.resolver, &mut walk.collector);
+            walk.rewriter.group_dependents(select, &mut walk.resolver, &mut walk.collector);
+            walk.rewriter.match_filters(
+                &mut select.where_clause,
+                &mut select.from_clause,
+                &walk.resolver,
+            );
             select.values_lists.children(walk);
             select.target_list.children(walk);
             select.where_clause.children(walk);
@@ -90,8 +95,8 @@ impl Analyzer<'_> {
             walk.ordered(&mut select.sort_clause, &names);
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
-            walk.pinned_setting = pinned;
-            walk.takes_few = few;
+            walk.clause.pinned_setting = pinned;
+            walk.clause.takes_few = few;
         });
     }
 
@@ -101,13 +106,13 @@ impl Analyzer<'_> {
         if clause.recursive {
             for cte in &clause.ctes {
                 if let Some(NodeEnum::CommonTableExpr(cte)) = &cte.node {
-                    self.ctes.push((cte.ctename.clone(), columns_of(cte)));
+                    self.resolver.ctes.push((cte.ctename.clone(), columns_of(cte)));
                 }
             }
         }
         for cte in &mut clause.ctes {
             let Some(NodeEnum::CommonTableExpr(cte)) = cte.node.as_mut() else {
-                self.opaque(OpaqueReason::UnknownNode("WITH".into()));
+                self.collector.opaque(OpaqueReason::UnknownNode("WITH".into()));
                 continue;
             };
             let columns = columns_of(cte);
@@ -118,32 +123,28 @@ impl Analyzer<'_> {
             if let Some(cycle) = cte.cycle_clause.as_mut() {
                 cycle.children(self);
             }
-            self.ctes.push((cte.ctename.clone(), columns));
+            self.resolver.ctes.push((cte.ctename.clone(), columns));
         }
     }
 
     pub(crate) fn note_into(&mut self, into: &mut pb::IntoClause, if_absent: bool) {
-        self.see_definition();
+        let Self { resolver, script, collector, code, clause, .. } = self;
+        code.see_definition();
         if let Some(relation) = &into.rel {
-            self.kind(StatementKind::Create);
-            self.define(relation, if_absent, false);
+            collector.kind(StatementKind::Create, clause);
+            script.define(relation, if_absent, false, resolver, collector, clause);
             // The tag of EXPLAIN ANALYZE does not count the stored rows.
-            self.facts.uncounted_changes |=
-                !self.planning && self.facts.kinds.contains(&StatementKind::Explain);
+            collector.facts.uncounted_changes |=
+                !clause.planning && collector.facts.kinds.contains(&StatementKind::Explain);
         }
         into.options.children(self);
     }
 
     /// Analyses one item of a FROM clause, and may replace the node.
     pub(crate) fn range(&mut self, node: &mut Node) {
-        let before = self.set_partly_visible(true);
+        let before = self.resolver.set_partly_visible(true);
         self.range_item(node);
-        self.set_partly_visible(before);
-    }
-
-    /// Sets [`QueryLevel::partly_visible`] for the current level, and returns its previous value.
-    pub(crate) fn set_partly_visible(&mut self, on: bool) -> bool {
-        self.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.partly_visible, on))
+        self.resolver.set_partly_visible(before);
     }
 
     fn range_item(&mut self, node: &mut Node) {
@@ -157,21 +158,21 @@ impl Analyzer<'_> {
                 let lateral = subselect.lateral;
                 let columns = output_names::sure_of(subselect.subquery.as_deref());
                 self.hiding(!lateral, |walk| subselect.subquery.children(walk));
-                self.push_derived(subselect.alias.as_ref(), "", columns);
+                self.resolver.push_derived(subselect.alias.as_ref(), "", columns);
             }
             Some(NodeEnum::RangeFunction(function)) => {
                 function.functions.children(self);
                 function.coldeflist.children(self);
                 let name = function_name(&function.functions);
-                self.push_derived(function.alias.as_ref(), &name, Vec::new());
+                self.resolver.push_derived(function.alias.as_ref(), &name, Vec::new());
             }
             Some(NodeEnum::RangeTableFunc(table)) => {
                 table.children(self);
-                self.push_derived(table.alias.as_ref(), "xmltable", Vec::new());
+                self.resolver.push_derived(table.alias.as_ref(), "xmltable", Vec::new());
             }
             Some(NodeEnum::JsonTable(table)) => {
                 table.children(self);
-                self.push_derived(table.alias.as_ref(), "json_table", Vec::new());
+                self.resolver.push_derived(table.alias.as_ref(), "json_table", Vec::new());
             }
             Some(NodeEnum::RangeTableSample(sample)) => {
                 if let Some(relation) = sample.relation.as_mut() {
@@ -185,41 +186,32 @@ impl Analyzer<'_> {
                 if !matches!(sampled, Some(NodeEnum::RangeVar(_))) {
                     match mask::sampled(sample) {
                         Some(subselect) => node.node = Some(subselect),
-                        None => {
-                            self.refuse("TABLESAMPLE of a masked table needs constant arguments")
-                        }
+                        None => self
+                            .rewriter
+                            .refuse("TABLESAMPLE of a masked table needs constant arguments"),
                     }
                 }
             }
             Some(NodeEnum::JoinExpr(join)) => self.join(join),
-            _ => self.opaque(OpaqueReason::UnknownNode("FROM".into())),
+            _ => self.collector.opaque(OpaqueReason::UnknownNode("FROM".into())),
         }
     }
 
     fn hiding(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
-            walk.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
+            walk.resolver.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
         };
-        let depth = self.levels.len();
+        let depth = self.resolver.levels.len();
         let before = if hide { set(self, true) } else { None };
         work(self);
-        debug_assert_eq!(depth, self.levels.len());
+        debug_assert_eq!(depth, self.resolver.levels.len());
         if let Some(before) = before {
             set(self, before);
         }
     }
 
-    /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
-    /// renames them.
-    fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
-        let (alias, renames) = alias_of(alias);
-        let sure = if renames.is_empty() { columns } else { renames };
-        let name = if alias.is_empty() { name } else { alias };
-        self.push(RangeEntry { source: RangeSource::Derived(sure), ..RangeEntry::derived(name) });
-    }
-
     fn join(&mut self, join: &mut pb::JoinExpr) {
-        let count = |walk: &Self| walk.levels.last().map_or(0, |l| l.entries.len());
+        let count = |walk: &Self| walk.resolver.levels.last().map_or(0, |l| l.entries.len());
         let start = count(self);
         if let Some(left) = join.larg.as_mut() {
             self.range(left);
@@ -228,11 +220,12 @@ impl Analyzer<'_> {
         if let Some(right) = join.rarg.as_mut() {
             self.range(right);
         }
-        if !self.afford() {
+        let Self { resolver, collector, rewriter, .. } = self;
+        if !resolver.afford(collector, rewriter) {
             return;
         }
-        self.forget_oids(join.jointype(), start, middle);
-        let entries = self.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
+        resolver.forget_oids(join.jointype(), start, middle);
+        let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
         let (left, right) = (
             entries.get(start..middle).unwrap_or_default(),
             entries.get(middle..).unwrap_or_default(),
@@ -241,7 +234,7 @@ impl Analyzer<'_> {
         let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
         let using =
             join.using_clause.len() * entries.iter().map(|entry| entry.cost()).sum::<usize>();
-        if !self.spend(natural + using) {
+        if !resolver.spend(natural + using, collector, rewriter) {
             return;
         }
         for column in parse::strings(&join.using_clause) {
@@ -249,11 +242,11 @@ impl Analyzer<'_> {
             self.join_column(right, &column);
         }
         if join.is_natural || !join.using_clause.is_empty() {
-            self.operator_named("=");
+            self.implicit().operator_named("=");
         }
         if join.is_natural {
             if left.iter().chain(right).any(|entry| !entry.places.is_empty()) {
-                self.refuse("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
+                self.rewriter.refuse("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
             }
             self.natural(left, right);
             self.natural(right, left);
@@ -264,17 +257,17 @@ impl Analyzer<'_> {
             let source = RangeSource::Known(columns);
             let entry =
                 RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
-            self.push(entry);
+            self.resolver.push(entry);
         }
         if let Some(alias) = &join.alias {
             // The alias hides the joined relations, and its columns can be any of theirs.
             for entry in left.iter().chain(right) {
                 self.read_entry(entry, None);
             }
-            if let Some(level) = self.levels.last_mut() {
+            if let Some(level) = self.resolver.levels.last_mut() {
                 level.entries.truncate(start);
             }
-            self.push(RangeEntry::derived(&alias.aliasname));
+            self.resolver.push(RangeEntry::derived(&alias.aliasname));
         }
     }
 
@@ -310,79 +303,169 @@ impl Analyzer<'_> {
 
     /// Analyses a relation in a FROM clause, and returns its replacement, if any.
     fn scan(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
+        let Self { resolver, collector, rewriter, .. } = self;
         let (alias, renames) = alias_of(relation.alias.as_ref());
         let alias = alias.to_owned();
-        if !self.spend(self.ctes.len() / NAMES_PER_COMPARISON) {
+        if !resolver.spend(resolver.ctes.len() / NAMES_PER_COMPARISON, collector, rewriter) {
             return None;
         }
-        let cte = self.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
+        let cte = resolver.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
         if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
-            self.spend(columns.len());
-            self.push_derived(relation.alias.as_ref(), &name, columns);
+            resolver.spend(columns.len(), collector, rewriter);
+            resolver.push_derived(relation.alias.as_ref(), &name, columns);
             return None;
         }
         let mut replacement = None;
-        let mut entry = match self.resolve(relation) {
+        let mut entry = match self.collector.resolve(
+            relation,
+            &mut self.resolver,
+            &self.script,
+            &self.clause,
+        ) {
             ResolvedRelation::Relation(found) => {
                 let only = !relation.inh;
-                if self.in_view() {
+                if self.resolver.in_view() {
                     relation.schemaname.clone_from(&found.schema);
                 }
-                self.read(found, &[], only);
+                self.collector.read(found, &[], only, &self.resolver, &self.clause);
                 replacement = self.replace(found, relation);
-                if self.masks.is_none() {
+                if self.rewriter.masks.is_none() {
                     self.follow_view(found);
                 }
                 // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
-                let target = self.masks.is_some()
-                    && self.keeping.is_definition()
+                let target = self.rewriter.masks.is_some()
+                    && self.clause.keeping.is_definition()
                     && found.kind != RelationKind::View;
-                RangeEntry { target, ..RangeEntry::relation(self.catalog, found, &alias, only) }
+                RangeEntry {
+                    target,
+                    ..RangeEntry::relation(self.resolver.catalog, found, &alias, only)
+                }
             }
             ResolvedRelation::System(schema) => {
-                self.masked_system(schema, &relation.relname);
+                self.rewriter.masked_system(schema, &relation.relname);
                 RangeEntry::system(schema, &relation.relname, &alias)
             }
             found @ (ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
                 if found == ResolvedRelation::Temporary {
-                    self.read_made(relation);
+                    self.script.read_made(relation, &self.resolver, &mut self.collector);
                 }
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
         };
+        let Self { resolver, rewriter, .. } = self;
         entry.renames = renames;
         entry.replaced = replacement.is_some();
         if let Some(replacement) = &replacement {
-            self.is_changed = true;
-            if !self.in_view() {
-                self.splices.extend(Splice::new(relation, replacement));
+            rewriter.is_changed = true;
+            if !resolver.in_view() {
+                rewriter.splices.extend(Splice::new(relation, replacement));
             }
             if let RangeSource::Relation { schema, name, .. } = &entry.source
-                && let Some(found) = self.catalog.relation(schema, name)
+                && let Some(found) = resolver.catalog.relation(schema, name)
             {
-                entry.oid = self.plain_oid(found);
-                entry.places = self.places_of(found);
+                entry.oid = resolver.plain_oid(found);
+                entry.places = resolver.places_of(found, rewriter);
             }
         }
         let unknown = matches!(entry.source, RangeSource::Relation { columns: None, .. });
         if unknown {
-            self.mention_system(&entry);
+            self.collector.mention_system(&entry);
             if !entry.renames.is_empty() {
                 // New names for columns hide which are read.
                 self.read_entry(&entry, None);
             }
         }
-        self.push(entry);
+        self.resolver.push(entry);
         replacement
     }
 
+    /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
+    /// replaced.
+    fn replace(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
+        let Self { resolver, collector, code, rewriter, clause, .. } = self;
+        let masks = rewriter.masks?;
+        let only = !relation.inh;
+        let masked = mask::of(resolver.catalog, masks, found, only);
+        // A limited role cannot read every view, so it reads through their definitions.
+        let reaches = found.definition.is_some()
+            && !found.is_system()
+            && ((masks.is_restricted() && found.kind == RelationKind::View)
+                || resolver.view_reaches(found, masks, code));
+        if masked.is_empty() && !reaches {
+            return None;
+        }
+        if clause.keeping.is_definition() {
+            let is_guarded = !reaches && found.kind != RelationKind::View;
+            if !is_guarded && !collector.may_define(found, clause) {
+                let why = "the definition would store its masked data";
+                rewriter.refuse(format!("{}.{}: {why}", found.schema, found.name));
+            }
+            return None;
+        }
+        let stored = found.kind != RelationKind::View;
+        if reaches && stored && resolver.closed_store(found, masks, code) {
+            rewriter.refuse(format!("{}.{} stores masked values", found.schema, found.name));
+            return None;
+        }
+        if masked.is_empty() && stored {
+            return None;
+        }
+        if !resolver.spend(found.columns.len() * WRITTEN_COLUMN_COST, collector, rewriter) {
+            return None;
+        }
+        let inner = match (&found.definition, reaches && !stored) {
+            (Some(definition), true) => match self.expand_view(found, definition) {
+                Ok(select) if found.row_security => Some(mask::behind_barrier(select)),
+                Ok(select) => Some(select),
+                Err(reason) => {
+                    self.rewriter.refusal.get_or_insert(reason);
+                    return None;
+                }
+            },
+            _ => None,
+        };
+        let places = self.resolver.places_of(found, &self.rewriter);
+        let has_no_privilege = masks.is_restricted() && !found.is_system();
+        let is_read = |column: &&String| {
+            let mut reads = self.rewriter.known_reads.into_iter().flatten();
+            reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
+        };
+        let computed =
+            masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
+        let source =
+            MaskedSource { relation: found, masked: &masked, only, places: &places, computed };
+        match source.subselect(inner, relation) {
+            Ok(node) => Some(node),
+            Err(reason) => {
+                self.rewriter.refusal.get_or_insert(reason);
+                None
+            }
+        }
+    }
+}
+
+impl NameResolver<'_> {
+    /// Sets [`QueryLevel::partly_visible`] for the current level, and returns its previous value.
+    pub(crate) fn set_partly_visible(&mut self, on: bool) -> bool {
+        self.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.partly_visible, on))
+    }
+
+    /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
+    /// renames them.
+    fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
+        let (alias, renames) = alias_of(alias);
+        let sure = if renames.is_empty() { columns } else { renames };
+        let name = if alias.is_empty() { name } else { alias };
+        self.push(RangeEntry { source: RangeSource::Derived(sure), ..RangeEntry::derived(name) });
+    }
+
     /// Returns the system columns to add to the subselect that replaces `relation`.
-    fn places_of(&self, relation: &Relation) -> Vec<&'static str> {
+    fn places_of(&self, relation: &Relation, rewriter: &MaskRewriter<'_>) -> Vec<&'static str> {
         let is_needed = |place: &&str| {
             mask::has_places(relation)
                 && (*place != "tableoid" || self.plain_oid(relation).is_none())
         };
-        self.places.iter().copied().filter(is_needed).collect()
+        rewriter.places.iter().copied().filter(is_needed).collect()
     }
 
     /// Returns the oid of a plain table without children, for which `tableoid` is constant.
@@ -406,75 +489,14 @@ impl Analyzer<'_> {
             }
         }
     }
+}
 
+impl MaskRewriter<'_> {
     fn masked_system(&mut self, schema: &str, name: &str) {
         if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
             self.refuse(format!(
                 "{schema}.{name}: its columns are missing from the catalog snapshot"
             ));
-        }
-    }
-
-    /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
-    /// replaced.
-    fn replace(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
-        let masks = self.masks?;
-        let only = !relation.inh;
-        let masked = mask::of(self.catalog, masks, found, only);
-        // A limited role cannot read every view, so it reads through their definitions.
-        let reaches = found.definition.is_some()
-            && !found.is_system()
-            && ((masks.is_restricted() && found.kind == RelationKind::View)
-                || self.view_reaches(found, masks));
-        if masked.is_empty() && !reaches {
-            return None;
-        }
-        if self.keeping.is_definition() {
-            let is_guarded = !reaches && found.kind != RelationKind::View;
-            if !is_guarded && !self.may_define(found) {
-                let why = "the definition would store its masked data";
-                self.refuse(format!("{}.{}: {why}", found.schema, found.name));
-            }
-            return None;
-        }
-        let stored = found.kind != RelationKind::View;
-        if reaches && stored && self.closed_store(found, masks) {
-            self.refuse(format!("{}.{} stores masked values", found.schema, found.name));
-            return None;
-        }
-        if masked.is_empty() && stored {
-            return None;
-        }
-        if !self.spend(found.columns.len() * WRITTEN_COLUMN_COST) {
-            return None;
-        }
-        let inner = match (&found.definition, reaches && !stored) {
-            (Some(definition), true) => match self.expand_view(found, definition) {
-                Ok(select) if found.row_security => Some(mask::behind_barrier(select)),
-                Ok(select) => Some(select),
-                Err(reason) => {
-                    self.refusal.get_or_insert(reason);
-                    return None;
-                }
-            },
-            _ => None,
-        };
-        let places = self.places_of(found);
-        let has_no_privilege = masks.is_restricted() && !found.is_system();
-        let is_read = |column: &&String| {
-            let mut reads = self.known_reads.into_iter().flatten();
-            reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
-        };
-        let computed =
-            masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
-        let source =
-            MaskedSource { relation: found, masked: &masked, only, places: &places, computed };
-        match source.subselect(inner, relation) {
-            Ok(node) => Some(node),
-            Err(reason) => {
-                self.refusal.get_or_insert(reason);
-                None
-            }
         }
     }
 }

@@ -4,7 +4,7 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, StatementKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver};
 use crate::charset::Charset;
 use crate::masking::client_values;
 use crate::resolve::scope::{RangeEntry, RangeSource};
@@ -122,7 +122,7 @@ fn is_parameter(value: &Node) -> bool {
     }
 }
 
-impl Analyzer<'_> {
+impl FactCollector {
     /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
     /// the principal's identity, so a client must not choose them. `name` must be in lower case.
     pub(crate) fn guard_change(&mut self, name: &str) {
@@ -154,7 +154,13 @@ impl Analyzer<'_> {
 
     /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
     /// PostgreSQL check it at execution time.
-    pub(crate) fn current_setting(&mut self, args: &mut [Node]) {
+    pub(crate) fn current_setting(
+        &mut self,
+        args: &mut [Node],
+        resolver: &mut NameResolver<'_>,
+        rewriter: &mut MaskRewriter<'_>,
+        clause: &ClauseContext,
+    ) {
         let Some(name) = args.first_mut() else {
             let why = "current_setting with a setting name that is not a constant".to_owned();
             return self.opaque(OpaqueReason::Session(why));
@@ -162,16 +168,16 @@ impl Analyzer<'_> {
         match written_name(name) {
             Some(name) => self.guard_read(&name),
             // The gateway's own settings are not listed in `pg_settings`.
-            None if self.is_listed_setting(name) => {}
+            None if resolver.is_listed_setting(name) => {}
             // A view or a function body cannot be rewritten.
-            None if self.in_body || self.in_view() || !is_parameter(name) => {
+            None if clause.in_body || resolver.in_view() || !is_parameter(name) => {
                 let why = "current_setting with a setting name that is not a constant".to_owned();
                 self.opaque(OpaqueReason::Session(why));
             }
             None => {
                 self.asks_settings = true;
-                if self.masks.is_some() {
-                    self.is_changed = true;
+                if rewriter.masks.is_some() {
+                    rewriter.is_changed = true;
                     let value = "($1000000)::pg_catalog.text";
                     // PostgreSQL folds setting names this way. Other collations have other
                     // lower-case letters.
@@ -182,7 +188,7 @@ impl Analyzer<'_> {
                     );
                     match client_values::filled(&text, &[&*name]) {
                         Some(guarded) => *name = guarded,
-                        None => self.refuse(
+                        None => rewriter.refuse(
                             "cannot check the setting name that is passed to current_setting",
                         ),
                     }
@@ -191,6 +197,50 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Records a SET that is stored with a role, a database or a function.
+    pub(crate) fn stored_setting(
+        &mut self,
+        set: Option<&pb::VariableSetStmt>,
+        clause: &ClauseContext,
+    ) {
+        if let Some(set) = set {
+            let name = set.name.to_ascii_lowercase();
+            self.guard_change(&name);
+            // Later sessions or calls would switch role without a decision.
+            if meaning(&name) == SettingEffect::Role {
+                self.kind(StatementKind::SetRole, clause);
+            }
+        }
+    }
+
+    /// Records the settings among a function's options.
+    pub(crate) fn function_settings(&mut self, options: &[Node], clause: &ClauseContext) {
+        for option in options {
+            let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
+            if let Some(Some(NodeEnum::VariableSetStmt(set))) = option.arg.as_ref().map(|a| &a.node)
+            {
+                self.stored_setting(Some(set), clause);
+            }
+        }
+    }
+
+    /// Records the settings that a DDL statement stores.
+    pub(crate) fn stored_settings(&mut self, definition: &NodeEnum, clause: &ClauseContext) {
+        match definition {
+            NodeEnum::AlterRoleSetStmt(alter) => {
+                self.stored_setting(alter.setstmt.as_ref(), clause)
+            }
+            NodeEnum::AlterDatabaseSetStmt(alter) => {
+                self.stored_setting(alter.setstmt.as_ref(), clause)
+            }
+            NodeEnum::AlterFunctionStmt(alter) => self.function_settings(&alter.actions, clause),
+            NodeEnum::AlterSystemStmt(alter) => self.stored_setting(alter.setstmt.as_ref(), clause),
+            _ => {}
+        }
+    }
+}
+
+impl NameResolver<'_> {
     /// Returns true if `node` is `pg_settings.name`, as in psql's `\dconfig`.
     fn is_listed_setting(&mut self, node: &Node) -> bool {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
@@ -203,39 +253,5 @@ impl Analyzer<'_> {
         };
         let entries = self.entries_named(None, alias);
         name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
-    }
-
-    /// Records a SET that is stored with a role, a database or a function.
-    pub(crate) fn stored_setting(&mut self, set: Option<&pb::VariableSetStmt>) {
-        if let Some(set) = set {
-            let name = set.name.to_ascii_lowercase();
-            self.guard_change(&name);
-            // Later sessions or calls would switch role without a decision.
-            if meaning(&name) == SettingEffect::Role {
-                self.kind(StatementKind::SetRole);
-            }
-        }
-    }
-
-    /// Records the settings among a function's options.
-    pub(crate) fn function_settings(&mut self, options: &[Node]) {
-        for option in options {
-            let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
-            if let Some(Some(NodeEnum::VariableSetStmt(set))) = option.arg.as_ref().map(|a| &a.node)
-            {
-                self.stored_setting(Some(set));
-            }
-        }
-    }
-
-    /// Records the settings that a DDL statement stores.
-    pub(crate) fn stored_settings(&mut self, definition: &NodeEnum) {
-        match definition {
-            NodeEnum::AlterRoleSetStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
-            NodeEnum::AlterDatabaseSetStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
-            NodeEnum::AlterFunctionStmt(alter) => self.function_settings(&alter.actions),
-            NodeEnum::AlterSystemStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
-            _ => {}
-        }
     }
 }

@@ -13,14 +13,15 @@ use writ_model::facts::WriteExtent;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{
+    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
+};
 use crate::masking::{client_values, equality_filters};
 use crate::resolve::overlay::CatalogOverlay;
 use crate::resolve::scope::{ColumnLookup, RangeEntry, family};
 use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::dml::assigned;
-use crate::statements::tautologies;
-use crate::statements::tautologies::WriteTarget;
+use crate::statements::tautologies::{self, WriteTarget};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
@@ -135,10 +136,85 @@ pub(crate) enum WriteAction<'c> {
     Sets(&'c [String]),
 }
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
+    /// Records the extent of an UPDATE or a DELETE.
+    pub(crate) fn shown_by_condition(
+        &mut self,
+        condition: Option<&Node>,
+        relation: &pb::RangeVar,
+        (found, entry): (Option<&Relation>, &RangeEntry),
+        does: WriteAction<'_>,
+    ) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let target = WriteTarget { alias: &entry.alias, relation: found };
+        let along = collector.along(found, does, resolver, script, clause);
+        let few = script.is_own(relation, resolver)
+            || resolver.names_few(condition, found, entry, along, script);
+        let extent = if few {
+            WriteExtent::Bounded
+        } else if condition.is_some_and(|c| tautologies::bounds(c, target))
+            || found.is_some_and(|it| has_one_row(resolver.catalog, it))
+        {
+            WriteExtent::Filtered
+        } else {
+            WriteExtent::Everything
+        };
+        collector.shown(extent, along, clause);
+    }
+
+    /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
+    /// that change rows.
+    pub(crate) fn shown_by_clauses(
+        &mut self,
+        merge: &pb::MergeStmt,
+        relation: &pb::RangeVar,
+        found: Option<&Relation>,
+        entry: &RangeEntry,
+    ) {
+        use pb::{CmdType, MergeMatchKind};
+        let target = WriteTarget { alias: &entry.alias, relation: found };
+        let joined = merge.join_condition.as_deref();
+        let is_joined = joined.is_some_and(|c| tautologies::bounds(c, target));
+        let (mut filtered, mut matched_only) = (true, true);
+        let (mut changes, mut along) = (false, 0);
+        for clause in &merge.merge_when_clauses {
+            let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node else { continue };
+            if matches!(clause.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
+                continue;
+            }
+            changes = true;
+            let set = assigned(&clause.target_list);
+            let deletes = clause.command_type() == CmdType::CmdDelete;
+            let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
+            along = along.max(self.walk.collector.along(
+                found,
+                does,
+                &mut self.walk.resolver,
+                &mut self.walk.script,
+                &self.walk.clause,
+            ));
+            matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
+            let own = clause.condition.as_deref();
+            filtered &= is_joined || own.is_some_and(|c| tautologies::bounds(c, target));
+        }
+        let named = matched_only
+            && self.walk.resolver.names_few(joined, found, entry, along, &self.walk.script);
+        let extent = if !changes || named || self.walk.script.is_own(relation, &self.walk.resolver)
+        {
+            WriteExtent::Bounded
+        } else if filtered {
+            WriteExtent::Filtered
+        } else {
+            WriteExtent::Everything
+        };
+        self.walk.collector.shown(extent, along, &self.walk.clause);
+    }
+}
+
+impl FactCollector {
     /// Records the extent of a write that [`Analyzer::kind`] has counted.
-    pub(crate) fn shown(&mut self, extent: WriteExtent, along: u32) {
-        if !self.planning {
+    pub(crate) fn shown(&mut self, extent: WriteExtent, along: u32, clause: &ClauseContext) {
+        if !clause.planning {
             self.changes.shown = self.changes.shown.saturating_add(1);
             self.changes.least = self.changes.least.min(extent);
             self.changes.along = self.changes.along.max(along);
@@ -147,15 +223,24 @@ impl Analyzer<'_> {
 
     /// Returns the maximum number of rows that foreign key actions change, transitively, for one
     /// row of `relation`. A self-referencing key is followed once.
-    fn along(&mut self, relation: Option<&Relation>, does: WriteAction<'_>) -> u32 {
+    fn along(
+        &mut self,
+        relation: Option<&Relation>,
+        does: WriteAction<'_>,
+        resolver: &mut NameResolver<'_>,
+        script: &mut ScriptEffects,
+        clause: &ClauseContext,
+    ) -> u32 {
         let Some(relation) = relation else { return 0 };
         if relation.kind == RelationKind::View {
-            let Some(below) = self.below(relation) else { return 0 };
+            let Some(below) = resolver.below(relation, script, self, clause) else { return 0 };
             return match does {
-                WriteAction::Deletes => self.along(Some(&below.base), does),
+                WriteAction::Deletes => {
+                    self.along(Some(&below.base), does, resolver, script, clause)
+                }
                 WriteAction::Sets(names) => {
                     let set = below.columns_of(relation, names);
-                    self.along(Some(&below.base), WriteAction::Sets(&set))
+                    self.along(Some(&below.base), WriteAction::Sets(&set), resolver, script, clause)
                 }
             };
         }
@@ -168,15 +253,15 @@ impl Analyzer<'_> {
         };
         // Keys may point to a partition or a child, whose rows are the parent's too.
         let members = |oid: u32| {
-            let found = self.catalog.relation_by_oid(oid);
-            found.map(|found| family(self.catalog, found, false)).unwrap_or_default()
+            let found = resolver.catalog.relation_by_oid(oid);
+            found.map(|found| family(resolver.catalog, found, false)).unwrap_or_default()
         };
         let (mut sum, mut seen) = (0_u32, BTreeSet::from([relation.oid]));
         let mut next = vec![(relation.oid, 1_u32)];
         while let Some((oid, rows)) = next.pop() {
             for member in members(oid) {
                 let acts = |key: &&RelationConstraint| key.acts && key.referenced == member.oid;
-                for key in self.catalog.keys(member.oid).filter(acts) {
+                for key in resolver.catalog.keys(member.oid).filter(acts) {
                     let set = key.referenced_columns.iter().any(|n| is_set(member, n));
                     if oid == relation.oid && !set {
                         continue;
@@ -192,55 +277,40 @@ impl Analyzer<'_> {
         sum
     }
 
-    /// Records the extent of an UPDATE or a DELETE.
-    pub(crate) fn shown_by_condition(
-        &mut self,
-        condition: Option<&Node>,
-        relation: &pb::RangeVar,
-        (found, entry): (Option<&Relation>, &RangeEntry),
-        does: WriteAction<'_>,
-    ) {
-        let target = WriteTarget { alias: &entry.alias, relation: found };
-        let along = self.along(found, does);
-        let few = self.is_own(relation) || self.names_few(condition, found, entry, along);
-        let extent = if few {
-            WriteExtent::Bounded
-        } else if condition.is_some_and(|c| tautologies::bounds(c, target))
-            || found.is_some_and(|it| has_one_row(self.catalog, it))
-        {
-            WriteExtent::Filtered
-        } else {
-            WriteExtent::Everything
-        };
-        self.shown(extent, along);
-    }
-
     /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
     /// one per proposed row.
-    pub(crate) fn shown_by_rows(&mut self, insert: &pb::InsertStmt) {
+    pub(crate) fn shown_by_rows(
+        &mut self,
+        insert: &pb::InsertStmt,
+        resolver: &mut NameResolver<'_>,
+        script: &mut ScriptEffects,
+        clause: &ClauseContext,
+    ) {
         let conflict = insert.on_conflict_clause.as_deref();
         let replaces =
             conflict.is_some_and(|c| c.action() == pb::OnConflictAction::OnconflictUpdate);
-        let is_own = insert.relation.as_ref().is_some_and(|relation| self.is_own(relation));
+        let is_own =
+            insert.relation.as_ref().is_some_and(|relation| script.is_own(relation, resolver));
         let relation = insert.relation.as_ref().filter(|_| replaces && !is_own);
-        let found = relation.map(|r| self.names.resolve(self.catalog, &r.schemaname, &r.relname));
+        let found =
+            relation.map(|r| resolver.names.resolve(resolver.catalog, &r.schemaname, &r.relname));
         let along = match found {
             Some(ResolvedRelation::Relation(found)) => {
                 let set = conflict.map(|c| assigned(&c.target_list)).unwrap_or_default();
-                self.along(Some(found), WriteAction::Sets(&set))
+                self.along(Some(found), WriteAction::Sets(&set), resolver, script, clause)
             }
             _ => 0,
         };
         let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
             None => Some(1),
-            Some(Some(NodeEnum::SelectStmt(select))) => self.listed(select),
+            Some(Some(NodeEnum::SelectStmt(select))) => resolver.listed(select),
             Some(_) => None,
         };
-        if !self.planning {
+        if !clause.planning {
             let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
                 // The bulk insert of ORMs. One error gives one answer however long the arrays are,
                 // so charge it like the longest list.
-                Some(Some(NodeEnum::SelectStmt(select))) if self.takes_arrays_apart(select) => {
+                Some(Some(NodeEnum::SelectStmt(select))) if resolver.takes_arrays_apart(select) => {
                     Some(NAMED_ROWS_MAX)
                 }
                 _ => None,
@@ -251,9 +321,15 @@ impl Analyzer<'_> {
         }
         let is_one = insert.select_stmt.is_none();
         let bounded = !replaces || is_own || is_one || rows.is_some_and(|rows| rows <= few(along));
-        self.shown(if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered }, along);
+        self.shown(
+            if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered },
+            along,
+            clause,
+        );
     }
+}
 
+impl NameResolver<'_> {
     /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
     /// element.
     fn takes_arrays_apart(&self, select: &pb::SelectStmt) -> bool {
@@ -304,46 +380,6 @@ impl Analyzer<'_> {
         (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
     }
 
-    /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
-    /// that change rows.
-    pub(crate) fn shown_by_clauses(
-        &mut self,
-        merge: &pb::MergeStmt,
-        relation: &pb::RangeVar,
-        found: Option<&Relation>,
-        entry: &RangeEntry,
-    ) {
-        use pb::{CmdType, MergeMatchKind};
-        let target = WriteTarget { alias: &entry.alias, relation: found };
-        let joined = merge.join_condition.as_deref();
-        let is_joined = joined.is_some_and(|c| tautologies::bounds(c, target));
-        let (mut filtered, mut matched_only) = (true, true);
-        let (mut changes, mut along) = (false, 0);
-        for clause in &merge.merge_when_clauses {
-            let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node else { continue };
-            if matches!(clause.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
-                continue;
-            }
-            changes = true;
-            let set = assigned(&clause.target_list);
-            let deletes = clause.command_type() == CmdType::CmdDelete;
-            let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
-            along = along.max(self.along(found, does));
-            matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
-            let own = clause.condition.as_deref();
-            filtered &= is_joined || own.is_some_and(|c| tautologies::bounds(c, target));
-        }
-        let named = matched_only && self.names_few(joined, found, entry, along);
-        let extent = if !changes || named || self.is_own(relation) {
-            WriteExtent::Bounded
-        } else if filtered {
-            WriteExtent::Filtered
-        } else {
-            WriteExtent::Everything
-        };
-        self.shown(extent, along);
-    }
-
     /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
     /// actions change for each.
     fn names_few(
@@ -352,10 +388,11 @@ impl Analyzer<'_> {
         found: Option<&Relation>,
         entry: &RangeEntry,
         along: u32,
+        script: &ScriptEffects,
     ) -> bool {
         let (Some(condition), Some(relation)) = (condition, found) else { return false };
         // A relation that this query string altered may have lost its key.
-        if self.catalog.has_changes() || self.definitions_changed {
+        if self.catalog.has_changes() || script.definitions_changed {
             return false;
         }
         BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }

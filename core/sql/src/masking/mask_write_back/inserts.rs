@@ -10,15 +10,14 @@ use super::{
     EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, as_text, failing_if, given_text, inner,
     unbounded,
 };
-use crate::analyzer::Analyzer;
+use crate::analyzer::DmlAnalyzer;
 use crate::masking::client_values::{filled, listed_behind, place};
 use crate::masking::mask::{any_row, quoted};
-use crate::masking::mask_expressions;
-use crate::masking::mask_expressions::literal;
+use crate::masking::mask_expressions::{self, literal};
 use crate::statements::dml::assigned;
 use crate::syntax_tree::parse;
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
     /// values.
     pub(crate) fn refuse_new_masks(
@@ -43,12 +42,12 @@ impl Analyzer<'_> {
         else {
             return;
         };
-        let is_readable = self.masks.is_none_or(|masks| !masks.is_restricted());
+        let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_restricted());
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) =
                 new_row(relation, (&masked, is_readable), &columns, &keys, cells)?;
             let expression = filled(&text, &values.iter().collect::<Vec<_>>())?;
-            self.is_changed = true;
+            self.walk.rewriter.is_changed = true;
             Some((at, expression))
         };
         if let Some(cells) = cells_behind(select) {

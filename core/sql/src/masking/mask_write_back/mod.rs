@@ -19,10 +19,10 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
-use crate::analyzer::Analyzer;
-use crate::masking::client_values::{filled, place};
-use crate::masking::mask::quoted;
-use crate::masking::{client_values, mask, mask_expressions};
+use crate::analyzer::{Analyzer, DmlAnalyzer, MaskRewriter, NameResolver};
+use crate::masking::client_values::{self, filled, place};
+use crate::masking::mask::{self, quoted};
+use crate::masking::mask_expressions;
 use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
@@ -235,7 +235,7 @@ pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFa
         })
 }
 
-impl Analyzer<'_> {
+impl DmlAnalyzer<'_, '_> {
     /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. If the
     /// session's role cannot read the column, such a statement fails instead.
     pub(crate) fn keep_masked(
@@ -244,27 +244,29 @@ impl Analyzer<'_> {
         (relation, entry): (&Relation, &RangeEntry),
         masked: &BTreeMap<String, ColumnMask>,
     ) {
-        self.refuse_masks_of_others(targets, relation);
+        let Analyzer { resolver, rewriter, .. } = self.walk;
+        rewriter.refuse_masks_of_others(targets, relation, resolver);
         if masked.is_empty() {
             return;
         }
-        let is_readable = self.masks.is_none_or(|masks| !masks.is_restricted());
+        let is_readable = rewriter.masks.is_none_or(|masks| !masks.is_restricted());
         let backs = backs(targets, relation, masked, is_readable);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        let extent = SetListExtent::of(self, targets, relation);
+        let extent = SetListExtent::of(self.walk, targets, relation);
+        let Analyzer { rewriter, .. } = self.walk;
         let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
             let Some(text) = kept(&backs, n, &entry.alias, extent) else { continue };
             match back.seen {
-                EvaluationSite::Anywhere => self.put(targets, back.at, &text, &values),
+                EvaluationSite::Anywhere => rewriter.put(targets, back.at, &text, &values),
                 EvaluationSite::Once => {
                     let value = back.typed(&format!("${}", place(n)));
                     let text =
                         format!("(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {GIVEN})");
-                    self.put(targets, back.at, &text, &values);
+                    rewriter.put(targets, back.at, &text, &values);
                 }
                 EvaluationSite::InRow(column) => {
                     let before = usize::try_from(column).unwrap_or_default();
@@ -274,15 +276,17 @@ impl Analyzer<'_> {
             }
             let value = values.get(n).filter(|_| is_readable);
             let written = value.and_then(|value| back.written(value));
-            self.kept.extend(
+            rewriter.kept.extend(
                 written.map(|it| MaskWriteBack { ordinary: it.ordinary && !is_saved_row, ..it }),
             );
         }
         for (first, texts) in rows {
-            self.put_row(targets, first, &texts, &values);
+            rewriter.put_row(targets, first, &texts, &values);
         }
     }
+}
 
+impl MaskRewriter<'_> {
     /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
     /// `first`.
     fn put_row(
@@ -331,7 +335,12 @@ impl Analyzer<'_> {
 
     /// Refuses assignments from masked columns of other relations, which would overwrite every row
     /// with masks.
-    fn refuse_masks_of_others(&mut self, targets: &[Node], relation: &Relation) {
+    fn refuse_masks_of_others(
+        &mut self,
+        targets: &[Node],
+        relation: &Relation,
+        resolver: &NameResolver<'_>,
+    ) {
         let Some(masks) = self.masks else { return };
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = &target.node else { continue };
@@ -346,7 +355,7 @@ impl Analyzer<'_> {
                     [] => continue,
                 };
                 let entries =
-                    self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+                    resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
                 let others =
                     entries.iter().filter(|e| !e.target && table.is_none_or(|t| e.alias == *t));
                 let hidden = others.filter_map(|entry| match (&entry.source, entry.hit(column)) {
@@ -354,8 +363,8 @@ impl Analyzer<'_> {
                         RangeSource::Relation { schema, name, only, .. },
                         ColumnLookup::Column(real),
                     ) => {
-                        let found = self.catalog.relation(schema, name)?;
-                        mask::of(self.catalog, masks, found, *only)
+                        let found = resolver.catalog.relation(schema, name)?;
+                        mask::of(resolver.catalog, masks, found, *only)
                             .contains_key(&real)
                             .then(|| format!("{name}.{real}"))
                     }
@@ -386,7 +395,7 @@ enum SetListExtent {
 impl SetListExtent {
     fn of(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
         let assigned = crate::statements::dml::assigned(targets);
-        let mut keys = walk.catalog.base().keys(relation.oid);
+        let mut keys = walk.resolver.catalog.base().keys(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
         let is_covered = |it: &Column| {

@@ -9,7 +9,7 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
 use super::{MaskWriteBack, SetListExtent, given_text, inner, unbounded};
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::hints::ParameterValues;
 use crate::masking::mask::{expression, quoted};
 use crate::masking::mask_expressions;
@@ -90,7 +90,7 @@ pub(crate) fn omit_masks(
     (relation, entry): (&Relation, &RangeEntry),
     with: &mut Option<pb::WithClause>,
 ) {
-    let masked = walk.masks_of_target(relation);
+    let masked = walk.dml().masks_of_target(relation);
     let (mut omitted, mut candidates) = (Vec::new(), Vec::new());
     for (at, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
@@ -105,7 +105,11 @@ pub(crate) fn omit_masks(
         if is_own(value, &column.name, entry) {
             omitted.push(at);
         } else {
-            let Some(found) = candidate(walk, at, (column, mask), value, entry) else { continue };
+            let Some(found) =
+                candidate(&mut walk.rewriter, at, (column, mask), value, entry, &walk.resolver)
+            else {
+                continue;
+            };
             if found.is_kept && found.is_patch() {
                 // It is omitted below, and must not make another value look like a mask.
                 value.node = Some(NodeEnum::SetToDefault(Box::default()));
@@ -113,7 +117,7 @@ pub(crate) fn omit_masks(
             candidates.push(found);
         }
     }
-    walk.keep_masked(targets, (relation, entry), &masked);
+    walk.dml().keep_masked(targets, (relation, entry), &masked);
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let is_whole_row = SetListExtent::of(walk, targets, relation) == SetListExtent::WholeRow;
     let count = candidates.iter().filter(|it| it.is_kept && !it.is_patch()).count();
@@ -124,15 +128,15 @@ pub(crate) fn omit_masks(
             omitted.push(at);
             let mention = |number| format!("${number}::{}", unbounded(&column.type_name));
             parameters.extend(back.parameter.take().map(mention));
-            walk.kept.push(back);
+            walk.rewriter.kept.push(back);
         } else if back.parameter.is_some() {
-            walk.kept.push(back);
+            walk.rewriter.kept.push(back);
         }
     }
     if omitted.is_empty() {
         return;
     }
-    walk.is_changed = true;
+    walk.rewriter.is_changed = true;
     let all = std::mem::take(targets).into_iter().enumerate();
     targets.extend(all.filter(|(at, _)| !omitted.contains(at)).map(|(_, target)| target));
     if targets.is_empty() {
@@ -143,17 +147,18 @@ pub(crate) fn omit_masks(
         );
     }
     if targets.is_empty() || mention(&parameters, with).is_none() {
-        walk.refuse("the statement only assigns masks, so it would change nothing");
+        walk.rewriter.refuse("the statement only assigns masks, so it would change nothing");
     }
 }
 
 /// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
 fn candidate(
-    walk: &mut Analyzer<'_>,
+    rewriter: &mut MaskRewriter<'_>,
     at: usize,
     (column, mask): (&Column, &ColumnMask),
     value: &mut Node,
     entry: &RangeEntry,
+    resolver: &NameResolver<'_>,
 ) -> Option<Candidate> {
     let is_plain =
         |it: &Node| matches!(inner(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
@@ -171,7 +176,7 @@ fn candidate(
         let args = vec![first, Node { node: Some(expression(&constant)?) }];
         value.node =
             Some(NodeEnum::CoalesceExpr(Box::new(pb::CoalesceExpr { args, ..Default::default() })));
-        (walk.is_changed, keeps_on_null) = (true, true);
+        (rewriter.is_changed, keeps_on_null) = (true, true);
     }
     let given = match &value.node {
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
@@ -192,7 +197,7 @@ fn candidate(
             keeps_on_null,
         }),
     };
-    let is_kept = match (parameter, &walk.names.hints.parameters, inner(given)) {
+    let is_kept = match (parameter, &resolver.names.hints.parameters, inner(given)) {
         (Some(number), ParameterValues::KeepColumns(kept), _) => {
             kept.contains(&(number, column.name.clone()))
         }
@@ -232,13 +237,14 @@ pub(crate) fn repeat_excluded(
     relation: Option<&Relation>,
     (columns, query): (&[String], Option<&Node>),
 ) {
-    let (Some(relation), true) = (relation, walk.masks.is_some_and(ColumnMasks::is_restricted))
+    let (Some(relation), true) =
+        (relation, walk.rewriter.masks.is_some_and(ColumnMasks::is_restricted))
     else {
         return;
     };
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
     let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
-    let masked = walk.masks_of_target(relation);
+    let masked = walk.dml().masks_of_target(relation);
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(NodeEnum::ColumnRef(named)) =
@@ -254,17 +260,17 @@ pub(crate) fn repeat_excluded(
         if let Some(cell) = cell.filter(|_| {
             is_excluded
                 && masked.contains_key(&target.name)
-                && !may_change(walk, relation, &target.name)
+                && !may_change(&walk.resolver, relation, &target.name)
         }) {
             target.val = Some(Box::new(cell.clone()));
-            walk.is_changed = true;
+            walk.rewriter.is_changed = true;
         }
     }
 }
 
 /// Returns true if a trigger may change the proposed value of a column.
-fn may_change(walk: &Analyzer<'_>, relation: &Relation, column: &str) -> bool {
-    let catalog = walk.catalog.base();
+fn may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) -> bool {
+    let catalog = resolver.catalog.base();
     let triggers = catalog
         .hooks(relation.oid)
         .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);
