@@ -236,7 +236,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String> {
-        writ_edge_postgres::approval_support::fill_template(&template.sql, values)
+        writ_edge_postgres::gate::approval_support::fill_template(&template.sql, values)
     }
 
     fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream {

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use writ_model::Function;
 use writ_model::catalog::{FIRST_USER_OID, Volatility};
 
-use crate::resolve::overlay::CatalogOverlay;
+use crate::names::overlay::CatalogOverlay;
 
 /// Functions that are not IMMUTABLE and that anybody may call.
 const HARMLESS: &str = include_str!("known/harmless.txt");

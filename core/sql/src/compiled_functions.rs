@@ -12,7 +12,7 @@ use writ_model::catalog::Volatility;
 use writ_model::implicit_code::FunctionBody;
 
 use crate::builtin_functions::is_comment;
-use crate::resolve::overlay::CatalogOverlay;
+use crate::names::overlay::CatalogOverlay;
 
 const KNOWN: &str = include_str!("known/compiled.txt");
 /// Stands for all functions of an extension.

@@ -18,7 +18,9 @@ mod ddl;
 mod hints;
 mod impact;
 mod lineage;
+mod mask_sql;
 mod masking;
+mod names;
 mod resolve;
 mod routines;
 mod side_channels;
@@ -36,14 +38,14 @@ pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
 pub use lineage::assignments::column_assignments;
 pub use lineage::{MaskComputation, unmasked_view_columns};
-pub use masking::hmac_masks::MASK_KEY_SETTINGS;
-pub use masking::mask_write_back::omission::OmissionRule;
-pub use masking::mask_write_back::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
+pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
+pub use mask_sql::write_back::MaskWriteBack;
+pub use mask_sql::write_back::OmissionRule;
+pub use masking::mask_write_back::{MASK_NOT_OMITTED, MASKS_AS_DATA};
+pub use names::search_path::{DefaultSearchPath, NameContext, schemas_of};
 use pg_query::protobuf as pb;
 pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
-use resolve::overlay::{CatalogOverlay, RelationChangeList};
 pub use resolve::qualify::position_before_qualifying;
-pub use resolve::search_path::{DefaultSearchPath, NameContext, schemas_of};
 pub use routines::deferred_calls::code_may_run;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_text;
@@ -60,7 +62,6 @@ pub use sql_text::template::{
     check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
 };
 pub use sql_text::transaction_history::{RecordedQuery, uncommitted};
-use statements::on_conflict::ProposedRows;
 pub use statements::settings::may_begin_with;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};
@@ -70,6 +71,9 @@ use writ_model::{
     Catalog, ColumnMasks, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
     StatementFacts, StatementKind,
 };
+
+use crate::analyzer::writes::ProposedRows;
+use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_LEVELS: usize = 16;
@@ -90,7 +94,7 @@ pub struct Analysis {
     /// True if similar rows of a bulk INSERT were removed from `text`.
     is_shortened: bool,
     /// The schema qualifiers to insert into `text`.
-    qualified: resolve::qualify::SchemaQualifiers,
+    qualified: analyzer::state::SchemaQualifiers,
 }
 
 /// The SQL to run for a client's query string.
@@ -124,7 +128,7 @@ pub struct RewriteOutcome {
 /// Returns true if an error that quotes a row of this relation would reveal a masked value.
 #[must_use]
 pub fn rows_are_masked(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
-    masking::mask::rows_are(catalog, masks, schema, name)
+    mask_sql::mask::rows_are(catalog, masks, schema, name)
 }
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
@@ -134,7 +138,7 @@ pub fn masks_of(
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> BTreeMap<String, ColumnMask> {
-    masking::mask::of(catalog.into(), masks, relation, false)
+    mask_sql::mask::of(catalog.into(), masks, relation, false)
 }
 
 /// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
@@ -164,7 +168,7 @@ pub fn readable_columns(
     let system = masking::system_columns::SHOWN
         .into_iter()
         .chain(of_changes)
-        .filter(|_| masking::mask::has_places(relation));
+        .filter(|_| mask_sql::mask::has_places(relation));
     open.chain(system).map(str::to_owned).collect()
 }
 
@@ -214,7 +218,7 @@ struct AnalysisExtras {
     asks_settings: bool,
     code_reads: Vec<(String, StatementFacts)>,
     offered: ProposedRows,
-    qualified: resolve::qualify::SchemaQualifiers,
+    qualified: analyzer::state::SchemaQualifiers,
 }
 
 /// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
@@ -335,7 +339,7 @@ impl Analysis {
     /// for policy to decide.
     #[must_use]
     pub fn touches_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        !masks.is_empty() && masking::mask::touched(catalog.into(), masks, &self.facts)
+        !masks.is_empty() && mask_sql::mask::touched(catalog.into(), masks, &self.facts)
     }
 
     /// Returns the refusal of a query string that renames a masked relation among other statements.
@@ -345,7 +349,7 @@ impl Analysis {
         }
         self.facts.defined.moves.iter().find_map(|moved| {
             let relation = catalog.relation_by_oid(moved.oid)?;
-            let masked = masking::mask::of(catalog.into(), masks, relation, false);
+            let masked = mask_sql::mask::of(catalog.into(), masks, relation, false);
             // One column alone, or all with their relation.
             let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
             let loses = masked.keys().any(goes);
@@ -394,7 +398,7 @@ impl Analysis {
     /// function by name.
     fn code_that_reads_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         let shows = |(_, facts): &&(String, StatementFacts)| {
-            masking::mask::touched(catalog.into(), masks, facts)
+            mask_sql::mask::touched(catalog.into(), masks, facts)
         };
         let found = self.code_reads.iter().filter(shows);
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
@@ -474,7 +478,7 @@ impl Analysis {
         }
         let filled = !masks.is_empty() && self.reads_what_code_filled(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
-        let names_masked = masking::mask::names_masked(catalog, masks, &self.facts);
+        let names_masked = mask_sql::mask::names_masked(catalog, masks, &self.facts);
         if !names_masked && !expects && !tells && !filled && !self.asks_settings {
             return Ok(RewriteOutcome::default());
         }
@@ -521,7 +525,7 @@ impl Analysis {
             let is_precaution =
                 !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
             let spliced =
-                sql_text::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
+                mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite =
                 Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
             let outcome = RewriteOutcome { rewrite, written_back, ..RewriteOutcome::default() };

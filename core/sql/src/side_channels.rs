@@ -15,9 +15,8 @@ use writ_model::{
     StatementKind, Tag,
 };
 
-use crate::builtin_functions;
-use crate::builtin_functions::FunctionDisclosure;
-use crate::masking::mask;
+use crate::builtin_functions::{self, FunctionDisclosure};
+use crate::mask_sql::mask;
 use crate::statements::utility::is_off;
 use crate::system_catalogs::SystemColumn;
 

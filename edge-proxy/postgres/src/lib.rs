@@ -3,7 +3,6 @@
 //! A session asks its gate before it forwards any byte of a statement (E1), has the server itself
 //! raise refusals (E4), and writes an audit record for every statement (E6).
 
-pub mod approval_support;
 pub mod approver_view;
 pub mod auth;
 pub mod catalog;
@@ -19,6 +18,7 @@ mod secrets;
 pub mod session;
 mod stop_session;
 pub mod trace_context;
+pub mod used_columns;
 pub mod wire;
 
 pub use gate::{Gate, PostgresDecision, SessionNames};

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use writ_enforcement::{ApprovalSubmission, EndReason, Permit, PreparePermit};
 use writ_model::{ApprovalId, BindingDigest, Epoch, Timestamp};
 
-use crate::approval_support::DryRunRequest;
+use crate::gate::approval_support::DryRunRequest;
 use crate::stop_session::StopRequest;
 
 /// An action that the I/O shell must perform for the session.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use writ_edge_postgres::approval_support::{
+use writ_edge_postgres::gate::approval_support::{
     DryRunRequest, ROW_COUNTS_QUERY, RUN_DEFERRED, parse_row_counts,
 };
 use writ_model::approval::impact::{DryRunResult, RowCounts};

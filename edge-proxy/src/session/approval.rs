@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use writ_edge_postgres::StepContext;
-use writ_edge_postgres::approval_support::DryRunRequest;
+use writ_edge_postgres::gate::approval_support::DryRunRequest;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason};
 use writ_model::approval::impact::{DryRunResult, WriteCause};
 use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch};

@@ -6,11 +6,10 @@ use pb::AlterTableType as T;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
+use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, DdlAnalyzer};
 use crate::ddl::catalog_changes::constraint_columns;
-use crate::ddl::ddl_over_masked::DataRetention;
-use crate::resolve::scope::{RangeEntry, RangeSource};
-use crate::statements::dml::all_columns;
+use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::syntax_tree::visitor::Children;
 
 /// Returns true if a subcommand reads no row values that an error could reveal.

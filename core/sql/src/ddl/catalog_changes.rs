@@ -17,11 +17,11 @@ use super::definitions::{new_column, range_parts};
 use crate::analyzer::{
     Analyzer, ClauseContext, DdlAnalyzer, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
-use crate::resolve::overlay::{CreatedRelation, RowOrigin, creation_schema};
+use crate::names::overlay::{CreatedRelation, RowOrigin, creation_schema};
+use crate::names::scope::{all_columns, family};
+use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::resolve::qualify;
-use crate::resolve::scope::family;
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::statements::dml::all_columns;
+use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
 impl DdlAnalyzer<'_, '_> {
@@ -739,15 +739,4 @@ pub(crate) fn constraint_columns(definition: Option<&Node>) -> Option<Vec<String
         }
     }
     Some(columns)
-}
-
-pub(crate) fn is_relation(kind: pb::ObjectType) -> bool {
-    matches!(
-        kind,
-        pb::ObjectType::ObjectTable
-            | pb::ObjectType::ObjectView
-            | pb::ObjectType::ObjectMatview
-            | pb::ObjectType::ObjectForeignTable
-            | pb::ObjectType::ObjectSequence
-    )
 }

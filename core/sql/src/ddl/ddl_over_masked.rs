@@ -7,48 +7,10 @@
 use pg_query::{Node, NodeEnum};
 use writ_model::{OpaqueReason, Relation, RelationKind};
 
+use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector};
 use crate::ddl::implicit_alter::is_total;
-use crate::masking::mask;
-
-/// The use that the current statement makes of the data that it reads.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum DataRetention {
-    /// The data is returned to the client, or stored in its masked form.
-    #[default]
-    Nothing,
-    /// PostgreSQL stores the expression and evaluates it later.
-    Code,
-    /// The rows are stored, or their values determine what happens to other rows.
-    Rows,
-}
-
-impl DataRetention {
-    /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
-    /// error would quote the value.
-    pub(crate) fn of<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
-        if expressions.all(is_total) { Self::Code } else { Self::Rows }
-    }
-
-    /// Classifies a column or constraint that is added to a table.
-    pub(crate) fn of_element(element: Option<&Node>) -> Self {
-        match element.and_then(|element| element.node.as_ref()) {
-            Some(NodeEnum::Constraint(added)) => {
-                Self::of([&added.raw_expr, &added.where_clause].into_iter().flatten().map(|e| &**e))
-            }
-            Some(NodeEnum::ColumnDef(column)) => {
-                let mut parts = column.constraints.iter().map(|part| Self::of_element(Some(part)));
-                if parts.all(|part| part == Self::Code) { Self::Code } else { Self::Rows }
-            }
-            _ => Self::Rows,
-        }
-    }
-
-    /// Returns true inside a definition, where masks cannot be applied.
-    pub(crate) fn is_definition(&self) -> bool {
-        *self != Self::Nothing
-    }
-}
+use crate::mask_sql::mask;
 
 impl Analyzer<'_> {
     /// Runs `work` with `what` as the use of the data that is read.
@@ -93,5 +55,32 @@ impl FactCollector {
             self.defined_over.insert(OpaqueReason::Replacement(name));
         }
         may
+    }
+}
+
+impl DataRetention {
+    /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
+    /// error would quote the value.
+    pub(crate) fn of<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
+        if expressions.all(is_total) { Self::Code } else { Self::Rows }
+    }
+
+    /// Classifies a column or constraint that is added to a table.
+    pub(crate) fn of_element(element: Option<&Node>) -> Self {
+        match element.and_then(|element| element.node.as_ref()) {
+            Some(NodeEnum::Constraint(added)) => {
+                Self::of([&added.raw_expr, &added.where_clause].into_iter().flatten().map(|e| &**e))
+            }
+            Some(NodeEnum::ColumnDef(column)) => {
+                let mut parts = column.constraints.iter().map(|part| Self::of_element(Some(part)));
+                if parts.all(|part| part == Self::Code) { Self::Code } else { Self::Rows }
+            }
+            _ => Self::Rows,
+        }
+    }
+
+    /// Returns true inside a definition, where masks cannot be applied.
+    pub(crate) fn is_definition(&self) -> bool {
+        *self != Self::Nothing
     }
 }

@@ -12,7 +12,7 @@ use writ_model::approval::impact::display_name;
 use writ_model::{Catalog, Column, OpaqueReason, Relation, RelationKind, StatementKind};
 
 use super::statement_kinds;
-use crate::resolve::search_path::NameContext;
+use crate::names::search_path::NameContext;
 use crate::syntax_tree::{limits, parse};
 
 /// The tables and columns that a query string drops or truncates, with their names. The key is the table's OID

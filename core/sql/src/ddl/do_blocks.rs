@@ -8,13 +8,14 @@ use pg_query::{NodeEnum, protobuf as pb};
 
 use crate::analyzer::Analyzer;
 use crate::sql_text::escape_strings::with_escape_strings;
+use crate::syntax_tree::nodes::block_body;
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but
     /// simple DDL.
     pub(crate) fn block(&mut self, block: &pb::DoStmt) -> bool {
-        let Some((location, body)) = body(block) else { return false };
+        let Some((location, body)) = block_body(block) else { return false };
         let Some((offset, inner)) = definitions(body) else { return false };
         // The server reads the body with the session's value of `standard_conforming_strings`.
         if with_escape_strings(body).is_some() {
@@ -54,21 +55,6 @@ fn is_followed(statement: &NodeEnum) -> bool {
         }),
         _ => false,
     }
-}
-
-/// Returns the body of a DO block, after the offset of its constant, if its language is PL/pgSQL.
-pub(crate) fn body(block: &pb::DoStmt) -> Option<(usize, &str)> {
-    let mut body = None;
-    for argument in &block.args {
-        let Some(NodeEnum::DefElem(argument)) = &argument.node else { return None };
-        let text = argument.arg.as_deref().and_then(parse::string)?;
-        match argument.defname.as_str() {
-            "as" => body = Some((usize::try_from(argument.location).ok()?, text)),
-            "language" if text.eq_ignore_ascii_case("plpgsql") => {}
-            _ => return None,
-        }
-    }
-    body
 }
 
 /// Returns the statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`, after their offset.

@@ -10,8 +10,8 @@ use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver};
-use crate::resolve::scope::family;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::names::scope::family;
+use crate::names::search_path::ResolvedRelation;
 
 impl FactCollector {
     /// Records DDL after which a foreign table may show different remote rows or columns.

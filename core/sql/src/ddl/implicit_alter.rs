@@ -8,8 +8,8 @@ use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
 use crate::analyzer::{ClauseContext, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
-use crate::resolve::overlay::creation_schema;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::names::overlay::creation_schema;
+use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
 /// Operators that never fail on values of built-in types.

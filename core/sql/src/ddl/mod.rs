@@ -23,12 +23,11 @@ use writ_model::facts::SessionEffect;
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
+use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
-use crate::ddl::ddl_over_masked::DataRetention;
+use crate::names::scope::{RangeEntry, all_columns, family};
+use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
-use crate::resolve::scope::{RangeEntry, family};
-use crate::resolve::search_path::ResolvedRelation;
-use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 

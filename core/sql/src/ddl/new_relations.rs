@@ -6,9 +6,9 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
 
 use crate::analyzer::{FactCollector, NameResolver, ScriptEffects};
-use crate::ddl::catalog_changes::is_relation;
-use crate::resolve::overlay::RowOrigin;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::names::overlay::RowOrigin;
+use crate::names::search_path::ResolvedRelation;
+use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
 fn is_new(script: &ScriptEffects, schema: &str, name: &str, resolver: &NameResolver<'_>) -> bool {

@@ -12,13 +12,13 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, Function, StatementKind};
 
-use super::catalog_changes::is_relation;
 use super::definitions::range_parts;
 use super::statement_kinds::plain;
 use crate::analyzer::{Analyzer, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_storable;
-use crate::resolve::search_path::{ResolvedRelation, schemas_of};
+use crate::names::search_path::{ResolvedRelation, schemas_of};
 use crate::routines::implicit_code::last_of;
+use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
 /// What a DDL statement stores.

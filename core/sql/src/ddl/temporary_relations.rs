@@ -7,10 +7,10 @@ use writ_model::StatementKind as Kind;
 use writ_model::facts::WriteExtent;
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
-use crate::ddl::catalog_changes::is_relation;
 use crate::ddl::new_relations;
-use crate::resolve::overlay::RowOrigin;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::names::overlay::RowOrigin;
+use crate::names::search_path::ResolvedRelation;
+use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
 pub(super) fn is_temporary(

@@ -6,8 +6,8 @@ use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::{Column, Relation};
 
 use crate::analyzer::{NameResolver, ScriptEffects};
-use crate::masking::mask_expressions::split_type;
-use crate::resolve::scope::family;
+use crate::mask_sql::mask_expressions::split_type;
+use crate::names::scope::family;
 use crate::syntax_tree::parse;
 
 /// The integer types from narrow to wide, each with its name in the grammar and its name from

@@ -15,8 +15,8 @@ use writ_model::{
 };
 
 use super::{ImpactContext, qualified, with_partitions};
-use crate::masking::{constraint_oracles, mask};
-
+use crate::mask_sql::mask;
+use crate::masking::constraint_oracles;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::analyze_body;
 use crate::sql_text::template::words;

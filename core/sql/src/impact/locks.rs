@@ -3,14 +3,15 @@
 //! The modes are those of "Explicit Locking" and "ALTER TABLE" in the PostgreSQL manual. In doubt, the
 //! stronger lock and a rewrite are assumed.
 
+use LockMode::{AccessExclusive, Exclusive, Share, ShareRowExclusive, ShareUpdateExclusive};
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::approval::impact::TableLock;
 use writ_model::catalog::Volatility;
 use writ_model::{Relation, StatementFacts, StatementKind as Kind};
 
 use super::{ImpactContext, qualified};
-use crate::masking::mask_expressions::split_type;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::mask_sql::mask_expressions::split_type;
+use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
 /// The lock modes that DDL takes, weakest first.
@@ -22,8 +23,6 @@ enum LockMode {
     Exclusive,
     AccessExclusive,
 }
-
-use LockMode::{AccessExclusive, Exclusive, Share, ShareRowExclusive, ShareUpdateExclusive};
 
 impl LockMode {
     fn name(self) -> &'static str {

@@ -164,7 +164,7 @@ impl BlockFlow {
 
 /// Returns the assignments of the statements in a block.
 pub(super) fn assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
-    let (_, body) = crate::ddl::do_blocks::body(block)?;
+    let (_, body) = crate::syntax_tree::nodes::block_body(block)?;
     let ends =
         |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
     let mut flow = BlockFlow::default();

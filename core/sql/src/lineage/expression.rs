@@ -9,7 +9,7 @@ use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
     TracedColumn, is_column, masked,
 };
-use crate::resolve::scope::SYSTEM_COLUMNS;
+use crate::names::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::parse;
 
 /// The names of the built-in aggregates, sorted.

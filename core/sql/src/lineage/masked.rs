@@ -15,8 +15,8 @@ use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
 };
-use crate::masking::{mask, mask_expressions};
-use crate::resolve::search_path::NameContext;
+use crate::mask_sql::{mask, mask_expressions};
+use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
 
 /// The functions that only nest, select or format values, so that the masks stay visible in their result. A name

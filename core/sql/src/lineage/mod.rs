@@ -3,13 +3,14 @@
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
 use accumulator::{LineageAccumulator, sort};
+use helpers::{find_cte, is_column, push, renamed, work_of};
 pub(crate) use masked::masked_in_computations;
 pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::{Derivation, IndirectUse, Lineage, ValueLineage};
 use writ_model::{Catalog, ColumnMasks, Relation};
 
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
 
 /// The maximum depth of nested subqueries that is followed.
@@ -533,5 +534,3 @@ mod expression;
 mod helpers;
 mod masked;
 mod writes;
-
-use helpers::{find_cte, is_column, push, renamed, work_of};

@@ -3,7 +3,7 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::masking::mask;
+use crate::mask_sql::mask;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 

@@ -13,7 +13,7 @@ use writ_model::{
     Catalog, ColumnMasks, Relation, RelationUse, StatementFacts, StatementKind as Kind,
 };
 
-use crate::masking::mask;
+use crate::mask_sql::mask;
 
 /// Returns the constraints through which `facts` can probe masked columns, as
 /// `schema.relation.constraint`.

@@ -9,8 +9,9 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{ColumnRef, Relation};
 
 use crate::analyzer::{MaskRewriter, NameResolver};
-use crate::masking::{mask, mask_expressions};
-use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, family};
+use crate::mask_sql::{mask, mask_expressions};
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, family};
+use crate::syntax_tree::nodes::is_fixed;
 use crate::syntax_tree::parse;
 
 /// The longest list of `IN (…)` that is matched.
@@ -274,15 +275,6 @@ pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
     let comparable = comparable_type(type_name).filter(|_| is_whole);
     comparable
         .is_some_and(|own| own.as_type == name || (own.as_type == "text" && name == "varchar"))
-}
-
-/// Returns true if `node` is a constant or a parameter, possibly with casts.
-pub(crate) fn is_fixed(node: &Node) -> bool {
-    match &node.node {
-        Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)) => true,
-        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_fixed),
-        _ => false,
-    }
 }
 
 impl ComparableType {

@@ -12,10 +12,9 @@ use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{Column, Relation, RelationKind};
 
 use crate::analyzer::{FactCollector, MaskRewriter, NameResolver};
-use crate::masking::mask::{self, quoted};
-use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
-use crate::statements::dml::is_one;
-use crate::statements::tautologies::clauses;
+use crate::mask_sql::mask::{self, quoted};
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
+use crate::syntax_tree::nodes::{clauses, is_one};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 

@@ -9,7 +9,7 @@ use writ_model::{Catalog, ColumnMasks, Relation, RelationKind, RelationUse, Stat
 
 use crate::analyzer::{CodeTracker, NameResolver};
 use crate::lineage::{self, ViewExpansion};
-use crate::masking::mask;
+use crate::mask_sql::mask;
 
 impl NameResolver<'_> {
     /// Returns true if reads of a materialized view must be refused.

@@ -17,8 +17,8 @@ use writ_model::{
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_system_schema;
 use crate::lineage;
-use crate::masking::mask;
-use crate::statements::dml::all_columns;
+use crate::mask_sql::mask;
+use crate::names::scope::all_columns;
 use crate::syntax_tree::parse;
 
 /// The built-in trigger function that skips updates which do not change the row.

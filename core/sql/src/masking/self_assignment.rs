@@ -9,9 +9,10 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
 use crate::analyzer::{Analyzer, DmlAnalyzer};
+use crate::mask_sql::mask_expressions;
 use crate::masking::mask_write_back::omission;
-use crate::masking::{client_values, equality_filters, mask_expressions};
-use crate::resolve::scope::{RangeEntry, RangeSource};
+use crate::masking::{client_values, equality_filters};
+use crate::names::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::analyzer::{DmlAnalyzer, FactCollector, MaskRewriter, NameResolver};
-use crate::resolve::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
+use crate::names::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 

@@ -18,8 +18,8 @@ use writ_model::OpaqueReason;
 use crate::analyzer::{
     Analyzer, COMPARISONS_MAX, ClauseContext, FactCollector, MaskRewriter, NameResolver,
 };
-use crate::masking::mask;
-use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
+use crate::mask_sql::mask;
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
 use crate::syntax_tree::parse;
 
 /// The entries in scope that match a name, innermost first.
@@ -260,7 +260,7 @@ impl NameResolver<'_> {
         collector: &mut FactCollector,
         rewriter: &mut MaskRewriter<'_>,
     ) -> bool {
-        let level = |level: &crate::resolve::scope::QueryLevel| {
+        let level = |level: &crate::names::scope::QueryLevel| {
             1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
         };
         self.spend(self.levels.iter().map(level).sum(), collector, rewriter)

@@ -3,9 +3,6 @@
 pub(crate) mod columns;
 pub(crate) mod dependencies;
 pub(crate) mod output_names;
-pub(crate) mod overlay;
 pub(crate) mod qualify;
-pub(crate) mod scope;
-pub(crate) mod search_path;
 pub(crate) mod updatable_views;
 pub(crate) mod views;

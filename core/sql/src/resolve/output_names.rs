@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::analyzer::{Analyzer, NameResolver};
-use crate::resolve::scope::ColumnLookup;
-use crate::statements::dml::is_one;
+use crate::names::scope::ColumnLookup;
+use crate::syntax_tree::nodes::is_one;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 

@@ -5,67 +5,18 @@
 //! another session may create a relation in an earlier schema. A qualified name resolves to the object
 //! that was decided on, or fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
+use crate::analyzer::state::{PendingQualifiers, SchemaQualifiers};
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
-use crate::ddl::catalog_changes::is_relation;
-use crate::masking::mask::quoted;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::mask_sql::mask::quoted;
+use crate::names::search_path::ResolvedRelation;
+use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
-
-/// The schemas to insert, by the byte offset of the name that each qualifies.
-pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;
-
-/// The schema qualifiers that the analyser has found to be needed.
-#[derive(Debug, Default)]
-pub(crate) struct PendingQualifiers {
-    pub(crate) names: SchemaQualifiers,
-    /// The qualifiers for DROP and COMMENT, whose names have no locations. The key is the 1-based
-    /// statement number and the index of the name.
-    listed: BTreeMap<(u32, usize), String>,
-    /// The qualifiers inside DO blocks. The key is the offset of the string constant, and the offset of
-    /// the name in its value.
-    pub(crate) in_blocks: BTreeMap<(usize, usize), String>,
-    /// The number of names so far that resolved to a temporary relation.
-    pub(crate) temporary_uses: usize,
-}
-
-impl PendingQualifiers {
-    /// Returns all qualifiers by their byte offsets in `text`. Fails if one has no known place.
-    pub(crate) fn places(
-        self,
-        text: &str,
-        tree: &pb::ParseResult,
-    ) -> Result<SchemaQualifiers, OpaqueReason> {
-        let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
-        let mut places = self.names;
-        let tokens = if self.listed.is_empty() { Vec::new() } else { tokens(text) };
-        let (mut scanned, mut names) = (0, Vec::new());
-        for ((statement, name), schema) in self.listed {
-            if statement != scanned {
-                let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
-                let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
-                let first = tokens.partition_point(|token| Some(token.start) < start);
-                names = listed_names(text, tokens.get(first..).unwrap_or_default());
-                scanned = statement;
-            }
-            places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
-        }
-        for ((constant, offset), schema) in self.in_blocks {
-            // Only between dollar quotes is the value the same as its text.
-            let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
-            let tag = tag.filter(|_| !schema.contains('$'));
-            let tag =
-                tag.ok_or_else(|| unplaced("an unqualified name in a DO block without $$"))?;
-            places.insert(constant + tag + 2 + offset, schema);
-        }
-        Ok(places)
-    }
-}
 
 /// Returns `text` with the schema qualifiers inserted.
 pub(crate) fn written(text: &str, places: &SchemaQualifiers) -> String {
@@ -314,6 +265,39 @@ impl NameResolver<'_> {
         if is_ambiguous && (is_temporary || !self.names.is_first(&schema) || is_path_unsure(self)) {
             collector.meaning_changed(name);
         }
+    }
+}
+
+impl PendingQualifiers {
+    /// Returns all qualifiers by their byte offsets in `text`. Fails if one has no known place.
+    pub(crate) fn places(
+        self,
+        text: &str,
+        tree: &pb::ParseResult,
+    ) -> Result<SchemaQualifiers, OpaqueReason> {
+        let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
+        let mut places = self.names;
+        let tokens = if self.listed.is_empty() { Vec::new() } else { tokens(text) };
+        let (mut scanned, mut names) = (0, Vec::new());
+        for ((statement, name), schema) in self.listed {
+            if statement != scanned {
+                let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
+                let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
+                let first = tokens.partition_point(|token| Some(token.start) < start);
+                names = listed_names(text, tokens.get(first..).unwrap_or_default());
+                scanned = statement;
+            }
+            places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
+        }
+        for ((constant, offset), schema) in self.in_blocks {
+            // Only between dollar quotes is the value the same as its text.
+            let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
+            let tag = tag.filter(|_| !schema.contains('$'));
+            let tag =
+                tag.ok_or_else(|| unplaced("an unqualified name in a DO block without $$"))?;
+            places.insert(constant + tag + 2 + offset, schema);
+        }
+        Ok(places)
     }
 }
 

@@ -14,10 +14,10 @@ use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
     VIEW_DEPTH_MAX,
 };
-use crate::masking::mask;
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::statements::dml::all_columns;
-use crate::statements::query::alias_of;
+use crate::mask_sql::mask;
+use crate::names::scope::all_columns;
+use crate::names::search_path::{NameContext, ResolvedRelation};
+use crate::syntax_tree::nodes::alias_of;
 use crate::syntax_tree::{limits, parse};
 
 /// The base relation of a simple view, and the base column of each view column.

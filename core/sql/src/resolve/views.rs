@@ -6,8 +6,8 @@ use pg_query::protobuf as pb;
 use writ_model::{ColumnMasks, OpaqueReason, Relation, StatementFacts};
 
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, VIEW_DEPTH_MAX};
-use crate::masking::mask;
-use crate::resolve::search_path::NameContext;
+use crate::mask_sql::mask;
+use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
 
 /// One rewrite puts at most this many view definitions into the statement.

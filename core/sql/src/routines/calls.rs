@@ -10,13 +10,13 @@ use crate::builtin_functions::{
     self, FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted,
 };
 use crate::hints::{ParameterValues, UNBOUND_SETTING};
-use crate::masking::equality_filters;
-use crate::masking::mask::{self, quoted};
+use crate::mask_sql::mask::{self, quoted};
+use crate::names::scope::{ColumnLookup, RangeSource};
+use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
-use crate::resolve::scope::{ColumnLookup, RangeSource};
-use crate::resolve::search_path::ResolvedRelation;
 use crate::routines::named_relations;
 use crate::statements::{guardrails, persisted_reads, settings};
+use crate::syntax_tree::nodes::is_fixed;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
@@ -62,7 +62,7 @@ impl Analyzer<'_> {
             }
         }
         // Constant arguments take one lock, however many rows there are.
-        if !call.args.iter().all(equality_filters::is_fixed) {
+        if !call.args.iter().all(is_fixed) {
             collector.advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
         }
         let kept = name.last().is_some_and(|name| persisted_reads::calls(name, &call.args));

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason, StatementFacts};
 
 use crate::analyzer::Analyzer;
-use crate::masking::mask;
-use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
-use crate::resolve::search_path::NameContext;
+use crate::mask_sql::mask;
+use crate::names::overlay::{CatalogOverlay, RelationChangeList};
+use crate::names::search_path::NameContext;
 use crate::routines::plpgsql;
 use crate::syntax_tree::parse;
 

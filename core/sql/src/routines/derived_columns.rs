@@ -22,7 +22,7 @@ use writ_model::{Catalog, Relation, RelationKind};
 
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::lineage::{self, ViewExpansion};
-use crate::resolve::search_path::NameContext;
+use crate::names::search_path::NameContext;
 use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
 use crate::syntax_tree::parse;
 

@@ -4,7 +4,7 @@
 use writ_model::Catalog;
 use writ_model::catalog::FIRST_USER_OID;
 
-use crate::masking::mask::quoted;
+use crate::mask_sql::mask::quoted;
 
 /// The large object functions, which client libraries call with this message. Built-in oids never
 /// change (see PostgreSQL's `pg_proc.dat`).

@@ -4,7 +4,6 @@
 //! queries, an aggregate of harmless functions, and a C function that is known to only compute. The
 //! reads of a body count as reads of the calling statement.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
@@ -15,9 +14,9 @@ use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
 use crate::analyzer::{
     Analyzer, CodeTracker, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
-use crate::masking::mask;
-use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
-use crate::resolve::search_path::{NameContext, schemas_of};
+use crate::mask_sql::mask;
+use crate::names::scope::{QueryLevel, RangeEntry, RangeSource};
+use crate::names::search_path::{NameContext, schemas_of};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Visitor;
 use crate::{builtin_functions, compiled_functions};
@@ -26,34 +25,6 @@ use crate::{builtin_functions, compiled_functions};
 const BODY_DEPTH_MAX: usize = 16;
 /// The maximum number of function bodies that are analysed for one query string.
 const BODIES_MAX: usize = 256;
-
-/// The cached facts of function bodies, and the state of their analysis. `None` marks a function
-/// that is not known to be harmless.
-#[derive(Default)]
-pub(crate) struct FunctionBodyCache {
-    known: BTreeMap<u32, Option<Rc<StatementFacts>>>,
-    open: BTreeSet<u32>,
-    /// The functions under analysis that were called recursively. Results found since then depend
-    /// on them.
-    called_open: BTreeSet<u32>,
-    /// The functions whose results depend on an analysis that is still in progress.
-    resting: Vec<u32>,
-    depth: usize,
-    /// The number of bodies analysed so far, under any search path.
-    judged: usize,
-    /// The functions that the current body may call. See [`compiled_functions::given_expressions`].
-    allowed: Vec<String>,
-    /// The session's name resolution state, saved while a definition is analysed under its own.
-    pub(crate) session: Option<NameContext>,
-}
-
-impl FunctionBodyCache {
-    /// Clears the cache, because names resolve differently from now on.
-    pub(crate) fn forget(&mut self) {
-        self.known.clear();
-        self.session = None;
-    }
-}
 
 impl Analyzer<'_> {
     /// Returns true if a statement is known not to change any function, operator or cast.

@@ -20,24 +20,6 @@ use crate::resolve::qualify;
 use crate::routines::calls::makes_rows;
 use crate::syntax_tree::parse;
 
-/// The constructs that can run implicit code, collected until the end of the query string.
-#[derive(Default)]
-pub(crate) struct ImplicitCodeUses {
-    /// The locations of the calls in the client's SQL that were analysed.
-    pub(crate) calls: BTreeSet<i32>,
-    /// The unqualified names of the types that are used.
-    pub(crate) types: BTreeSet<String>,
-    /// The column types of the tables that the query string creates. They count only if something
-    /// is written.
-    made: BTreeSet<String>,
-    /// True if column values may be coerced to a common type with other values.
-    mixing: bool,
-    /// True if any column may get its default value.
-    defaults: bool,
-    /// True if an object is created, altered or dropped.
-    defines: bool,
-}
-
 /// Returns true if `node` is a type modifier that PostgreSQL accepts.
 fn is_modifier(node: &Node) -> bool {
     matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))

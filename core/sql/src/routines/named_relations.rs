@@ -12,7 +12,7 @@ use pg_query::protobuf::{ScanToken, Token};
 use pg_query::{Node, NodeEnum};
 use writ_model::Catalog;
 
-use crate::masking::mask;
+use crate::mask_sql::mask;
 use crate::syntax_tree::parse;
 
 /// The length at which PostgreSQL truncates a name, in bytes.

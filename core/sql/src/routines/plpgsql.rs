@@ -91,7 +91,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
             let given = |type_name: &str| {
                 let named = names.iter().filter(|name| !name.is_empty());
                 let named: BTreeSet<String> =
-                    named.map(|name| crate::masking::mask::quoted(name)).collect();
+                    named.map(|name| crate::mask_sql::mask::quoted(name)).collect();
                 let typed: Vec<String> = named.iter().map(|n| format!("{n} {type_name}")).collect();
                 typed.join(", ")
             };

@@ -8,8 +8,8 @@ use pg_query::protobuf as pb;
 use writ_model::{Relation, StatementFacts};
 
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
-use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
-use crate::resolve::search_path::NameContext;
+use crate::names::scope::{QueryLevel, RangeEntry, RangeSource};
+use crate::names::search_path::NameContext;
 use crate::routines::function_bodies;
 use crate::routines::plpgsql::{self, SqlFragment};
 use crate::syntax_tree::{limits, parse};

@@ -1,16 +1,12 @@
 //! Handles two special cases of calls: functions that a newer grammar parses as syntax, and
 //! advisory locks taken once per row.
 
-use pg_query::{Node, NodeEnum, protobuf as pb};
+use pg_query::NodeEnum;
 use writ_model::OpaqueReason;
 use writ_model::catalog::FIRST_USER_OID;
 
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver};
-use crate::syntax_tree::parse;
-
-/// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
-/// few thousand for all sessions together.
-const LOCKS_MAX: i32 = 100;
+use crate::statements::query::LOCKS_MAX;
 
 /// The first PostgreSQL version in which all of these constructs are syntax.
 const FIRST_WITH_ALL: u32 = 170_000;
@@ -88,43 +84,4 @@ impl FactCollector {
         );
         self.opaque(OpaqueReason::UntrustedFunction(why));
     }
-}
-
-/// Returns true if a query stops after a few rows, without having evaluated more.
-pub(crate) fn takes_few(select: &pb::SelectStmt) -> bool {
-    let few = |limit: &Node| match &limit.node {
-        Some(NodeEnum::AConst(value)) => {
-            matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=LOCKS_MAX).contains(&n.ival))
-        }
-        _ => false,
-    };
-    // An aggregate or a sort sees all rows before there is a first one.
-    let plain = |item: &Node| {
-        let Some(NodeEnum::ResTarget(target)) = &item.node else { return false };
-        match target.val.as_deref().and_then(|value| value.node.as_ref()) {
-            Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
-            Some(NodeEnum::FuncCall(call)) => {
-                parse::strings(&call.funcname).last().is_some_and(|n| n.contains("advisory"))
-            }
-            _ => false,
-        }
-    };
-    let one_subquery = match select.from_clause.as_slice() {
-        [Node { node: Some(NodeEnum::RangeSubselect(inner)) }] => {
-            match inner.subquery.as_deref().and_then(|query| query.node.as_ref()) {
-                Some(NodeEnum::SelectStmt(inner)) => inner.limit_count.as_deref().is_some_and(few),
-                _ => false,
-            }
-        }
-        _ => false,
-    };
-    let unsorted = select.sort_clause.is_empty()
-        && select.group_clause.is_empty()
-        && select.distinct_clause.is_empty()
-        && select.having_clause.is_none()
-        && select.window_clause.is_empty();
-    one_subquery
-        || unsorted
-            && select.limit_count.as_deref().is_some_and(few)
-            && select.target_list.iter().all(plain)
 }

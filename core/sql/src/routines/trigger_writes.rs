@@ -10,7 +10,7 @@ use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::Analyzer;
-use crate::resolve::search_path::NameContext;
+use crate::names::search_path::NameContext;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::{audit_triggers, derived_columns, plpgsql};
 use crate::syntax_tree::{limits, parse};

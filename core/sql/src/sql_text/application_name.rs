@@ -6,7 +6,7 @@ use writ_model::label::{APPLICATION_NAME, LabelText};
 use writ_model::{Catalog, OpaqueReason};
 
 use crate::analyzer::Analyzer;
-use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
+use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::resolve::qualify;
 use crate::syntax_tree::parse;
 use crate::{Analysis, NameContext};

@@ -8,7 +8,7 @@
 
 use std::collections::HashSet;
 
-use crate::masking::mask_expressions::is_redacted_constant;
+use crate::mask_sql::mask_expressions::is_redacted_constant;
 
 /// The length in bytes below which a statement is always analysed in full.
 const WHOLE_BYTES_MAX: usize = 256 << 10;

@@ -10,6 +10,5 @@ pub(crate) mod normalize;
 pub(crate) mod operands;
 pub(crate) mod redact;
 pub(crate) mod shape;
-pub(crate) mod splice;
 pub(crate) mod template;
 pub(crate) mod transaction_history;

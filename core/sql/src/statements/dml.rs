@@ -3,16 +3,17 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
 
+use crate::analyzer::writes::updates;
 use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
 };
 use crate::masking::equality_filters::put_back;
 use crate::masking::mask_write_back::omission;
-use crate::resolve::scope::{RangeEntry, RangeSource};
-use crate::resolve::search_path::ResolvedRelation;
-use crate::statements::query::alias_of;
+use crate::names::scope::{RangeEntry, RangeSource, all_columns};
+use crate::names::search_path::ResolvedRelation;
+use crate::statements::persisted_reads;
 use crate::statements::write_extent::WriteAction;
-use crate::statements::{on_conflict, persisted_reads};
+use crate::syntax_tree::nodes::{alias_of, assigned, is_one};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
@@ -77,7 +78,7 @@ impl DmlAnalyzer<'_, '_> {
             walk.resolver.push(entry.clone());
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
                 walk.collector.offered.note(conflict, found.as_ref());
-                let updates = on_conflict::updates(conflict);
+                let updates = updates(conflict);
                 walk.dml().infer(conflict.infer.as_deref_mut(), &entry, updates);
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push(RangeEntry { unqualified: false, ..excluded });
@@ -352,33 +353,6 @@ fn value_of(target: &Node) -> Option<&Node> {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref(),
         _ => None,
     }
-}
-
-/// Returns true if a list item is a single value, and not a `*` that expands to any number of
-/// values.
-pub(crate) fn is_one(value: &Node) -> bool {
-    match &value.node {
-        Some(NodeEnum::ColumnRef(column)) => column.fields.last().and_then(parse::string).is_some(),
-        Some(NodeEnum::AIndirection(access)) => {
-            !access.indirection.iter().any(|i| matches!(i.node, Some(NodeEnum::AStar(_))))
-        }
-        _ => true,
-    }
-}
-
-/// The columns that a SET or column list names.
-pub(crate) fn assigned(targets: &[Node]) -> Vec<String> {
-    targets
-        .iter()
-        .filter_map(|t| match &t.node {
-            Some(NodeEnum::ResTarget(target)) => Some(target.name.clone()),
-            _ => None,
-        })
-        .collect()
-}
-
-pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {
-    relation.map_or(Vec::new(), |r| r.columns.iter().map(|c| c.name.clone()).collect())
 }
 
 fn subscripts(walk: &mut Analyzer<'_>, column: &mut Node) {

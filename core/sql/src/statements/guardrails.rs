@@ -9,7 +9,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{Catalog, StatementFacts};
 
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::statements::utility;
 use crate::syntax_tree::parse;
 

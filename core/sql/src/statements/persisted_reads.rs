@@ -8,8 +8,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{SessionEffect, ValueRetention};
 
 use crate::analyzer::{ClauseContext, FactCollector};
-use crate::masking::{client_values, equality_filters};
-use crate::statements::tautologies::clauses;
+use crate::masking::client_values;
+use crate::syntax_tree::nodes::{clauses, is_fixed};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
@@ -87,6 +87,5 @@ pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
 
 /// Returns true if a call leaves row data where it can be read later.
 pub(crate) fn calls(name: &str, arguments: &[Node]) -> bool {
-    crate::builtin_functions::carries_away(name)
-        && !arguments.iter().all(equality_filters::is_fixed)
+    crate::builtin_functions::carries_away(name) && !arguments.iter().all(is_fixed)
 }

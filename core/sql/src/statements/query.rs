@@ -7,20 +7,16 @@ use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
 use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
-use crate::masking::mask::{self, MaskedSource};
-use crate::resolve::output_names;
-use crate::resolve::scope::{
+use crate::mask_sql::mask::{self, MaskedSource};
+use crate::mask_sql::splice::Splice;
+use crate::names::scope::{
     NAMES_PER_COMPARISON, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST,
 };
-use crate::resolve::search_path::ResolvedRelation;
-use crate::routines::special_calls;
-use crate::sql_text::splice::Splice;
+use crate::names::search_path::ResolvedRelation;
+use crate::resolve::output_names;
+use crate::syntax_tree::nodes::alias_of;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
-
-pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {
-    alias.map_or(("", Vec::new()), |a| (a.aliasname.as_str(), parse::strings(&a.colnames)))
-}
 
 impl Analyzer<'_> {
     /// Runs `work` in a query level of its own.
@@ -55,8 +51,7 @@ impl Analyzer<'_> {
             let pinned =
                 walk.collector.pins_setting(select, &mut walk.resolver, &walk.script, &walk.clause);
             let pinned = std::mem::replace(&mut walk.clause.pinned_setting, pinned);
-            let few =
-                std::mem::replace(&mut walk.clause.takes_few, special_calls::takes_few(select));
+            let few = std::mem::replace(&mut walk.clause.takes_few, takes_few(select));
             if let Some(into) = select.into_clause.as_mut() {
                 walk.collector.keeps_rows(true, &walk.clause);
                 walk.note_into(into, false);
@@ -272,7 +267,7 @@ impl Analyzer<'_> {
     }
 
     fn join_column(&mut self, side: &[Rc<RangeEntry>], column: &str) {
-        use crate::resolve::scope::ColumnLookup;
+        use crate::names::scope::ColumnLookup;
         for entry in side {
             if let ColumnLookup::Column(column) = entry.hit(column) {
                 self.read_entry(entry, Some(&column));
@@ -519,3 +514,46 @@ fn function_name(functions: &[Node]) -> String {
         _ => UNKNOWN_ALIAS.to_owned(),
     }
 }
+
+/// Returns true if a query stops after a few rows, without having evaluated more.
+pub(crate) fn takes_few(select: &pb::SelectStmt) -> bool {
+    let few = |limit: &Node| match &limit.node {
+        Some(NodeEnum::AConst(value)) => {
+            matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=LOCKS_MAX).contains(&n.ival))
+        }
+        _ => false,
+    };
+    // An aggregate or a sort sees all rows before there is a first one.
+    let plain = |item: &Node| {
+        let Some(NodeEnum::ResTarget(target)) = &item.node else { return false };
+        match target.val.as_deref().and_then(|value| value.node.as_ref()) {
+            Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
+            Some(NodeEnum::FuncCall(call)) => {
+                parse::strings(&call.funcname).last().is_some_and(|n| n.contains("advisory"))
+            }
+            _ => false,
+        }
+    };
+    let one_subquery = match select.from_clause.as_slice() {
+        [Node { node: Some(NodeEnum::RangeSubselect(inner)) }] => {
+            match inner.subquery.as_deref().and_then(|query| query.node.as_ref()) {
+                Some(NodeEnum::SelectStmt(inner)) => inner.limit_count.as_deref().is_some_and(few),
+                _ => false,
+            }
+        }
+        _ => false,
+    };
+    let unsorted = select.sort_clause.is_empty()
+        && select.group_clause.is_empty()
+        && select.distinct_clause.is_empty()
+        && select.having_clause.is_none()
+        && select.window_clause.is_empty();
+    one_subquery
+        || unsorted
+            && select.limit_count.as_deref().is_some_and(few)
+            && select.target_list.iter().all(plain)
+}
+
+/// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
+/// few thousand for all sessions together.
+pub(crate) const LOCKS_MAX: i32 = 100;

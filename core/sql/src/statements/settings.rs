@@ -6,8 +6,9 @@ use writ_model::{OpaqueReason, StatementKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver};
 use crate::charset::Charset;
+use crate::hints::is_name;
 use crate::masking::client_values;
-use crate::resolve::scope::{RangeEntry, RangeSource};
+use crate::names::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 
 /// The name prefix of the gateway's own settings.
@@ -70,18 +71,6 @@ pub(crate) fn meaning(name: &str) -> SettingEffect {
         _ if TELLING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
         _ => SettingEffect::Harmless,
     }
-}
-
-/// Returns true if `name` is a valid setting name: identifiers separated by dots.
-pub(crate) fn is_name(name: &str) -> bool {
-    let is_word = |part: &str| {
-        !part.is_empty()
-            && !part.starts_with(|c: char| c.is_ascii_digit())
-            && part
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'$') || b >= 128)
-    };
-    name.split('.').all(is_word)
 }
 
 /// Returns true if a client may pass the setting `name`, in lower case, at startup. These are the

@@ -6,9 +6,10 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
-use crate::resolve::scope::SYSTEM_COLUMNS;
+use crate::names::scope::SYSTEM_COLUMNS;
+use crate::syntax_tree::nodes::clauses;
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The maximum number of OR arms that are compared with each other.
 const ARMS_MAX: usize = 64;
@@ -68,16 +69,6 @@ impl Visitor for TargetRowFinder<'_> {
     fn select(&mut self, select: &mut pb::SelectStmt) {
         clauses(select, self);
     }
-}
-
-/// Visits the select list, FROM clause, conditions and set operation arms of a subquery.
-pub(crate) fn clauses(select: &mut pb::SelectStmt, visitor: &mut impl Visitor) {
-    select.target_list.children(visitor);
-    select.where_clause.children(visitor);
-    select.having_clause.children(visitor);
-    select.from_clause.children(visitor);
-    select.larg.children(visitor);
-    select.rarg.children(visitor);
 }
 
 fn depends_on_rows(node: &Node, target: WriteTarget<'_>) -> bool {

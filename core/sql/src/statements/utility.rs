@@ -11,10 +11,9 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 use crate::analyzer::{
     Analyzer, ClauseContext, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
-use crate::masking::mask;
-use crate::resolve::scope::RangeEntry;
-use crate::resolve::search_path::ResolvedRelation;
-use crate::statements::dml::all_columns;
+use crate::mask_sql::mask;
+use crate::names::scope::{RangeEntry, all_columns};
+use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 

@@ -17,11 +17,11 @@ use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
 };
 use crate::masking::{client_values, equality_filters};
-use crate::resolve::overlay::CatalogOverlay;
-use crate::resolve::scope::{ColumnLookup, RangeEntry, family};
-use crate::resolve::search_path::ResolvedRelation;
-use crate::statements::dml::assigned;
+use crate::names::overlay::CatalogOverlay;
+use crate::names::scope::{ColumnLookup, RangeEntry, family};
+use crate::names::search_path::ResolvedRelation;
 use crate::statements::tautologies::{self, WriteTarget};
+use crate::syntax_tree::nodes::{assigned, is_fixed};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
@@ -86,46 +86,6 @@ const ONE_VALUE: &[&str] = &[
     "uuid_generate_v4",
     "uuidv7",
 ];
-
-/// The writes that the analyser has found, and what is proven about their extent.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct WriteExtents {
-    seen: u32,
-    shown: u32,
-    least: WriteExtent,
-    along: u32,
-    /// The number of times that an object was found to be altered or dropped.
-    pub(crate) alterations: usize,
-}
-
-impl Default for WriteExtents {
-    fn default() -> Self {
-        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0, alterations: 0 }
-    }
-}
-
-impl WriteExtents {
-    /// Records a write whose extent is not known yet.
-    pub(crate) fn note(&mut self) {
-        self.seen = self.seen.saturating_add(1);
-    }
-
-    /// Returns the number of writes found.
-    pub(crate) fn seen(self) -> u32 {
-        self.seen
-    }
-
-    /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
-    /// result.
-    pub(crate) fn extent(self) -> WriteExtent {
-        if self.shown == self.seen { self.least } else { WriteExtent::Everything }
-    }
-
-    /// Returns the maximum number of rows that foreign key actions change for each written row.
-    pub(crate) fn along(self) -> u32 {
-        self.along
-    }
-}
 
 /// The effect of a write on the rows that it selects.
 #[derive(Debug, Clone, Copy)]
@@ -340,7 +300,7 @@ impl NameResolver<'_> {
         let is_unnest = |node: &Node| match &node.node {
             Some(NodeEnum::FuncCall(call)) => {
                 parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest")
-                    && call.args.iter().all(equality_filters::is_fixed)
+                    && call.args.iter().all(is_fixed)
             }
             _ => false,
         };
@@ -567,10 +527,9 @@ impl BoundedWriteCheck<'_> {
             _ => return None,
         };
         match self.entry.hit(name) {
-            ColumnLookup::System(name) if name == "ctid" => values
-                .iter()
-                .all(equality_filters::is_fixed)
-                .then_some(ColumnRestriction::Place(values.len())),
+            ColumnLookup::System(name) if name == "ctid" => {
+                values.iter().all(is_fixed).then_some(ColumnRestriction::Place(values.len()))
+            }
             ColumnLookup::Column(real) => {
                 let column = self.relation.column(&real)?;
                 let exact = |value: &Node| equality_filters::is_exact(&column.type_name, value);

@@ -4,7 +4,7 @@
 //! own program. The edge reads only hashes of the values. Computed copies are found in the SQL.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use writ_decision::hardening::{ReadableColumns, RolePlan};
@@ -12,14 +12,11 @@ use writ_decision::sensitivity::UNCLASSIFIED;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::approval::impact::display_name;
 use writ_model::config::LoginKind;
-use writ_model::facts::ValueRetention;
 use writ_model::lineage::{AssignedColumn, ColumnAssignment};
-use writ_model::{
-    Catalog, Column, ColumnRef, Relation, RelationKind, RelationUse, StatementFacts, StatementKind,
-    Tag,
-};
+use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 
 use crate::policy_gate::state::DatabaseState;
+use crate::used_columns::UsedColumns;
 
 /// The query whose rows [`DatabaseSnapshot::new`] takes.
 pub const OBJECTS_QUERY: &str = include_str!("objects.sql");
@@ -38,65 +35,6 @@ const COMPARED_VALUES_MAX: usize = 100;
 const SEARCHED_ROWS_MAX: usize = 2_000_000;
 /// The same, in a column that only its code may have read.
 const SEARCHED_ROWS_OF_CODE_MAX: usize = 50_000;
-/// The most distinct assignments that are remembered.
-const ASSIGNMENTS_MAX: usize = 10_000;
-
-/// The columns that a deployment's statements have used.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct UsedColumns(Mutex<ColumnUses>);
-
-/// Columns are given by the OID of their table and their name.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct ColumnUses {
-    read: BTreeSet<(u32, String)>,
-    written: BTreeSet<(u32, String)>,
-    assignments: Vec<ColumnAssignment>,
-    /// True if a statement may have used other columns. A stored copy may lack the last statements.
-    #[serde(skip, default = "always")]
-    is_incomplete: bool,
-}
-
-fn always() -> bool {
-    true
-}
-
-impl UsedColumns {
-    fn lock(&self) -> MutexGuard<'_, ColumnUses> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns a number that grows with each new use.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        let uses = self.lock();
-        uses.read.len() + uses.written.len() + uses.assignments.len()
-    }
-
-    #[cold]
-    pub(crate) fn note(&self, text: &[u8], facts: &StatementFacts) {
-        use StatementKind as K;
-        let columns = |it: &RelationUse| {
-            it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
-        };
-        let may_assign = facts.rows.copies != ValueRetention::No
-            || !facts.opaque.is_empty()
-            || !facts.defines.is_empty();
-        let assignments =
-            may_assign.then(|| writ_sql::column_assignments(&String::from_utf8_lossy(text)));
-        let mut uses = self.lock();
-        for assignment in assignments.unwrap_or_default() {
-            if uses.assignments.len() < ASSIGNMENTS_MAX && !uses.assignments.contains(&assignment) {
-                uses.assignments.push(assignment);
-            }
-        }
-        uses.is_incomplete |=
-            !facts.opaque.is_empty() || facts.runs_users_code() || facts.kinds.contains(&K::Do);
-        uses.read.extend(facts.reads.iter().flat_map(columns));
-        if facts.kinds.iter().any(|it| matches!(it, K::Insert | K::Update | K::Merge | K::CopyIn)) {
-            uses.written.extend(facts.writes.iter().flat_map(columns));
-        }
-    }
-}
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ObjectDefinition {

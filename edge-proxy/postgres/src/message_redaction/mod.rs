@@ -63,7 +63,7 @@ impl RedactionRules {
                 continue;
             }
             hidden.people |= mask.tag.as_str() == NAMES_OF_PEOPLE;
-            if mask.tag.as_str() == crate::policy_gate::sensitivity::UNCLASSIFIED {
+            if mask.tag.as_str() == writ_decision::sensitivity::UNCLASSIFIED {
                 hidden.doubtful.insert(folded(column));
             } else {
                 hidden.names.insert(folded(column));

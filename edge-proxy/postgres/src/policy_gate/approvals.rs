@@ -11,8 +11,8 @@ use writ_model::{Catalog, ColumnRef, StatementFacts, StatementKind, Verdict};
 use writ_sql::{DryRunObstacle, ImpactContext};
 
 use super::{PolicyGate, definitions_digest};
-use crate::approval_support::{ApprovalSupport, parse_row_counts};
 use crate::gate::PostgresDecision;
+use crate::gate::approval_support::{ApprovalSupport, parse_row_counts};
 use crate::policy_gate::StatementEvaluator;
 
 impl PolicyGate {

@@ -85,7 +85,7 @@ struct ConnectionDetails {
 struct EarlierStatements {
     undone: RolledBackStatements,
     created: Vec<CreatedName>,
-    used: Option<Arc<crate::deployment_report::UsedColumns>>,
+    used: Option<Arc<crate::used_columns::UsedColumns>>,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }

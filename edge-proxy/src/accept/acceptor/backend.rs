@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::approval_support::ApprovalSupport;
 use writ_edge_postgres::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_postgres::gate::DdlWatch;
+use writ_edge_postgres::gate::approval_support::ApprovalSupport;
 use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
 use writ_model::PrincipalId;

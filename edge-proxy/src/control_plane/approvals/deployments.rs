@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Code;
 use writ_edge_postgres::deployment_report::{
-    DatabaseSnapshot, OBJECTS_QUERY, UsedColumns, role_problems, sample_query,
+    DatabaseSnapshot, OBJECTS_QUERY, role_problems, sample_query,
 };
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
+use writ_edge_postgres::used_columns::UsedColumns;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::config::PrincipalLookup;
 use writ_model::{Delegation, DelegationId};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
 use writ_edge_postgres::Gate;
-use writ_edge_postgres::approval_support::{ApprovalSupport, parse_row_counts};
+use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
 use writ_edge_postgres::gate::{
     CatalogFreshness, CatalogView, DdlWatch, LazyAsciiSql, LocalCatalogResult, PostgresDecision,
     RetainedColumn, SessionNames,

@@ -11,10 +11,10 @@ use super::{
     unbounded,
 };
 use crate::analyzer::DmlAnalyzer;
+use crate::mask_sql::mask::{any_row, quoted};
+use crate::mask_sql::mask_expressions::{self, literal};
 use crate::masking::client_values::{filled, listed_behind, place};
-use crate::masking::mask::{any_row, quoted};
-use crate::masking::mask_expressions::{self, literal};
-use crate::statements::dml::assigned;
+use crate::syntax_tree::nodes::assigned;
 use crate::syntax_tree::parse;
 
 impl DmlAnalyzer<'_, '_> {

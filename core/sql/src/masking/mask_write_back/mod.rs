@@ -20,10 +20,11 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
 use crate::analyzer::{Analyzer, DmlAnalyzer, MaskRewriter, NameResolver};
+use crate::mask_sql::mask::{self, quoted};
+use crate::mask_sql::mask_expressions;
+use crate::mask_sql::write_back::MaskWriteBack;
 use crate::masking::client_values::{self, filled, place};
-use crate::masking::mask::{self, quoted};
-use crate::masking::mask_expressions;
-use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
@@ -33,24 +34,6 @@ pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
 pub const MASK_NOT_OMITTED: &str = "writ: a mask would overwrite a real value";
 /// The alias of the subquery that supplies the values to compare.
 const GIVEN: &str = "writ_given";
-
-/// An assigned value that may be a mask which the client is writing back.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MaskWriteBack {
-    /// The column.
-    pub column: String,
-    /// The parameter that supplies the value. `None` means that the value is a literal equal to the
-    /// mask.
-    pub parameter: Option<u32>,
-    /// The mask as text, or `None` if it differs from row to row.
-    pub mask: Option<String>,
-    /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
-    /// value is stored or fails the statement.
-    pub ordinary: bool,
-    /// Set if the session's role cannot read the column. The assignment must then be omitted if the
-    /// parameter is a mask.
-    pub omission: Option<omission::OmissionRule>,
-}
 
 /// The place where an assigned value can be evaluated for the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -394,7 +377,7 @@ enum SetListExtent {
 
 impl SetListExtent {
     fn of(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
-        let assigned = crate::statements::dml::assigned(targets);
+        let assigned = crate::syntax_tree::nodes::assigned(targets);
         let mut keys = walk.resolver.catalog.base().keys(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);

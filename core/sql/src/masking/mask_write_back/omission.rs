@@ -8,23 +8,15 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
-use super::{MaskWriteBack, SetListExtent, given_text, inner, unbounded};
+use super::{SetListExtent, given_text, inner, unbounded};
 use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::hints::ParameterValues;
-use crate::masking::mask::{expression, quoted};
-use crate::masking::mask_expressions;
+use crate::mask_sql::mask::{expression, quoted};
+use crate::mask_sql::mask_expressions;
+use crate::mask_sql::write_back::{MaskWriteBack, OmissionRule};
 use crate::masking::self_assignment::is_own;
-use crate::resolve::scope::RangeEntry;
+use crate::names::scope::RangeEntry;
 use crate::syntax_tree::parse;
-
-/// How to recognize a value that leaves a column unchanged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OmissionRule {
-    /// True for a string column, whose mask has only one spelling.
-    is_text: bool,
-    /// True for `COALESCE(value, column)`.
-    keeps_on_null: bool,
-}
 
 impl MaskWriteBack {
     /// Returns true if the assignment of `value` is a candidate for omission. `None` stands for NULL.

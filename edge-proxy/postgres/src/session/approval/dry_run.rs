@@ -8,7 +8,7 @@ use writ_enforcement::{EngineDecision, IntentParts};
 use writ_model::approval::impact::DryRunResult;
 use writ_model::{JointDigest, Timestamp};
 
-use crate::approval_support::DryRunRequest;
+use crate::gate::approval_support::DryRunRequest;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::approval::pre_approval::ChangeTracker;

@@ -8,8 +8,8 @@
 use writ_enforcement::MeterStage;
 
 use super::metering::rows_affected;
-use crate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED};
 use crate::gate::Gate;
+use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{Probe, REPLIES, write_probe};
 use crate::session::limits::metering::PostgresUsage;

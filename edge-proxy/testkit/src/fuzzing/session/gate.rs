@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
-use writ_edge_postgres::approval_support::{ApprovalSupport, parse_row_counts};
+use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
 use writ_edge_postgres::gate::{
     CatalogFreshness, CatalogView, DdlWatch, LocalCatalogResult, PostgresDecision, RetainedColumn,
     SessionNames,

@@ -4,8 +4,8 @@
 //! padding, and with its outer padding. If a session lacks these settings, the masked value is
 //! NULL.
 
-use crate::masking::mask_expressions::{MaskInput, op};
-use crate::masking::unkeyed_masks::in_range;
+use crate::mask_sql::mask_expressions::{MaskInput, op};
+use crate::mask_sql::unkeyed_masks::in_range;
 
 /// The settings that hold the mask key: its 64-byte block with HMAC's inner and outer padding, in
 /// hexadecimal. Set them at session startup, so that RESET restores them.

@@ -12,7 +12,7 @@
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind};
 
-use crate::masking::{hmac_masks, json_masks, unkeyed_masks};
+use crate::mask_sql::{hmac_masks, json_masks, unkeyed_masks};
 
 /// A column to mask: its type as PostgreSQL prints it, and the expression for its value.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +83,7 @@ pub(crate) fn constant_value(column: &Column, mask: &ColumnMask, table: &str) ->
     match redacted(column, mask).filter(|_| mask.kind != MaskKind::Null) {
         Some(text) => format!("{}::{}", literal(&text), column.type_name),
         // A field of a NULL row has the column's type, and a domain does not check it.
-        None => format!("(NULL::{table}).{}", crate::masking::mask::quoted(&column.name)),
+        None => format!("(NULL::{table}).{}", crate::mask_sql::mask::quoted(&column.name)),
     }
 }
 

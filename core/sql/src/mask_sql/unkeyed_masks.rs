@@ -2,7 +2,7 @@
 
 use writ_model::mask::{BucketSize, VisiblePart};
 
-use crate::masking::mask_expressions::{MaskInput, literal, op};
+use crate::mask_sql::mask_expressions::{MaskInput, literal, op};
 
 /// The number of stars that replace the hidden part. It is fixed, so that the length is hidden too.
 const STARS: usize = 4;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_model::Relation;
 
-use crate::resolve::overlay::CatalogOverlay;
+use crate::names::overlay::CatalogOverlay;
 
 /// The number of names that can be searched for one unit of the analysis budget.
 pub(crate) const NAMES_PER_COMPARISON: usize = 64;
@@ -224,4 +224,8 @@ pub(crate) fn family<'a>(
         }
     }
     found
+}
+
+pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {
+    relation.map_or(Vec::new(), |r| r.columns.iter().map(|c| c.name.clone()).collect())
 }

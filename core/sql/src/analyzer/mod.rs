@@ -3,24 +3,23 @@
 //! It resolves names by scope and records facts. In a rewriting pass, it also replaces masked
 //! relations along the way, so that analysis and rewrite interpret the tree identically.
 
+pub(crate) mod state;
+pub(crate) mod writes;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+pub(crate) use state::{
+    ClauseContext, CodeTracker, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
+};
 use writ_model::facts::SessionEffect;
 use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind};
 
-use crate::ddl::ddl_over_masked::DataRetention;
-use crate::masking::mask_write_back::MaskWriteBack;
-use crate::resolve::overlay::{CatalogOverlay, CreatedRelations};
-use crate::resolve::qualify;
-use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource, SYSTEM_COLUMNS, family};
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::routines::{function_bodies, implicit_code};
-use crate::sql_text::splice::Splice;
-use crate::statements::dml::all_columns;
-use crate::statements::on_conflict::ProposedRows;
-use crate::statements::write_extent::WriteExtents;
+use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers};
+use crate::names::overlay::CatalogOverlay;
+use crate::names::scope::{RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, family};
+use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 use crate::system_catalogs;
@@ -31,122 +30,6 @@ pub(crate) const VIEW_DEPTH_MAX: usize = 16;
 /// The maximum number of comparisons between names and range entries for one query string. This
 /// bounds the work for hostile input.
 pub(crate) const COMPARISONS_MAX: usize = 300_000;
-
-/// The oid and the used columns of each relation, by schema and name.
-type ColumnsByRelation = BTreeMap<String, BTreeMap<String, (u32, BTreeSet<String>)>>;
-
-/// The catalog and the scopes in which names are resolved.
-pub(crate) struct NameResolver<'a> {
-    pub(crate) catalog: CatalogOverlay<'a>,
-    pub(crate) names: Cow<'a, NameContext>,
-    pub(crate) levels: Vec<QueryLevel>,
-    /// The CTEs in scope, each with the output columns that it is known to have.
-    pub(crate) ctes: Vec<(String, Vec<String>)>,
-    /// The schema qualifiers to insert.
-    pub(crate) qualified: qualify::PendingQualifiers,
-    /// True if a name counts as a read of everything that it could mean in any enclosing scope. Set
-    /// for SQL that cannot be rewritten (E7).
-    pub(crate) counts_all_meanings: bool,
-    pub(crate) comparisons: usize,
-    /// True if the stack was too small to follow a view.
-    pub(crate) too_deep: bool,
-    pub(crate) view_depth: usize,
-    pub(crate) view_expansions: usize,
-    pub(crate) views_seen: BTreeSet<u32>,
-}
-
-/// The effects of the earlier statements in the query string.
-#[derive(Default)]
-pub(crate) struct ScriptEffects {
-    /// True if an earlier statement may change how unqualified names resolve.
-    pub(crate) names_changed: bool,
-    /// True if the current statement may change how unqualified names resolve.
-    pub(crate) names_changing: bool,
-    /// True if an earlier statement may change how any name resolves.
-    pub(crate) definitions_changed: bool,
-    /// True if an earlier statement may have changed a function, an operator or a cast.
-    pub(crate) code_changed: bool,
-    /// The relations that earlier statements create.
-    pub(crate) made: CreatedRelations,
-    /// The functions that earlier statements create.
-    pub(crate) made_functions: BTreeSet<String>,
-    /// True if an earlier statement drops anything.
-    pub(crate) dropped: bool,
-    /// True if the query string creates a schema, which can come first in the search path.
-    pub(crate) schema_made: bool,
-    /// True if a statement may have dropped temporary relations, directly or as dependent objects.
-    pub(crate) temporary_gone: bool,
-}
-
-/// The facts found so far.
-#[derive(Default)]
-pub(crate) struct FactCollector {
-    pub(crate) facts: StatementFacts,
-    reads: ColumnsByRelation,
-    writes: ColumnsByRelation,
-    /// The oids of the relations that are read only through views.
-    through_views: BTreeSet<u32>,
-    /// The INSERT, UPDATE, DELETE and MERGE statements found, at any depth.
-    pub(crate) changes: WriteExtents,
-    /// The rows that INSERTs propose.
-    pub(crate) offered: ProposedRows,
-    /// True if the query string reads a setting whose name is a parameter.
-    pub(crate) asks_settings: bool,
-    /// The reads of masked columns by definitions that can be approved.
-    pub(crate) defined_over: BTreeSet<OpaqueReason>,
-}
-
-/// The user-defined code that the query string runs.
-#[derive(Default)]
-pub(crate) struct CodeTracker {
-    pub(crate) seen: implicit_code::ImplicitCodeUses,
-    pub(crate) bodies: function_bodies::FunctionBodyCache,
-    /// The functions that policy may permit by name, with their reads.
-    pub(crate) code_reads: Vec<(String, StatementFacts)>,
-    /// True if the current statement runs user-defined code that resolves names at execution time.
-    pub(crate) ran_code: bool,
-}
-
-/// The state of a rewriting pass.
-#[derive(Default)]
-pub(crate) struct MaskRewriter<'a> {
-    /// The masks to apply, or `None` in a pass that only records facts.
-    pub(crate) masks: Option<&'a ColumnMasks>,
-    /// The reads that the first pass found, or `None` in a pass that only records facts.
-    pub(crate) known_reads: Option<&'a BTreeSet<RelationUse>>,
-    /// The first reason why the rewrite cannot be sound.
-    pub(crate) refusal: Option<OpaqueReason>,
-    /// The expression that replaces the current column reference.
-    pub(crate) replacement: Option<NodeEnum>,
-    /// The assigned values that may be masks which the client is writing back.
-    pub(crate) kept: Vec<MaskWriteBack>,
-    /// True if the tree was changed, so that the client's SQL must not be forwarded as it is.
-    pub(crate) is_changed: bool,
-    /// The masked subqueries that replaced relation names in the client's SQL.
-    pub(crate) splices: Vec<Splice>,
-    /// The system columns that the current query needs from its relations.
-    pub(crate) places: Vec<&'static str>,
-}
-
-/// The properties of the clause that is being analyzed.
-#[derive(Default)]
-pub(crate) struct ClauseContext {
-    /// True if writes are only planned, as in EXPLAIN without ANALYZE.
-    pub(crate) planning: bool,
-    /// The use that the current query makes of the data that it reads.
-    pub(crate) keeping: DataRetention,
-    /// The only value that `pg_settings.name` can have in the current query.
-    pub(crate) pinned_setting: Option<String>,
-    /// True inside a RETURNING list.
-    pub(crate) returning: bool,
-    writing_view: bool,
-    /// True if the current write removes whole rows, as DELETE does.
-    pub(crate) removing: bool,
-    /// True if the SQL is a function body.
-    pub(crate) in_body: bool,
-    /// True if the current query evaluates only a few rows.
-    pub(crate) takes_few: bool,
-}
 
 /// The state of one pass over one query string.
 pub(crate) struct Analyzer<'a> {
@@ -185,7 +68,7 @@ impl<'a> Analyzer<'a> {
                 names: Cow::Borrowed(names),
                 levels: Vec::new(),
                 ctes: Vec::new(),
-                qualified: qualify::PendingQualifiers::default(),
+                qualified: PendingQualifiers::default(),
                 counts_all_meanings: false,
                 comparisons: 0,
                 too_deep: false,

@@ -6,7 +6,7 @@
 use pg_query::protobuf::{self as pb, ScanToken, Token};
 use pg_query::{Node, NodeEnum};
 
-use crate::masking::mask::quoted;
+use crate::mask_sql::mask::quoted;
 use crate::syntax_tree::parse;
 
 /// One relation name and the query that replaces it.

@@ -1,6 +1,8 @@
 //! The interface through which a session gets a decision before it forwards any byte of a statement
 //! (E1).
 
+pub mod approval_support;
+
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
@@ -13,8 +15,8 @@ use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
 use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, position_before_qualifying};
 
-use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
+use crate::gate::approval_support::ApprovalSupport;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::{ScreeningRules, ValueDetector};
 use crate::stop_session::StopRequest;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::masking::mask_expressions::{MaskInput, literal, op};
+use crate::mask_sql::mask_expressions::{MaskInput, literal, op};
 
 /// The JSON value that replaces a masked value.
 const HIDDEN: &str = "'\"***\"'";

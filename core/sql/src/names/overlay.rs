@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use writ_model::{Catalog, Function, Relation};
 
-use crate::resolve::search_path::NameContext;
+use crate::names::search_path::NameContext;
 
 /// The maximum number of relation changes that are tracked for one query string. After that, later
 /// statements are opaque.

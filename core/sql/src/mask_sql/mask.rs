@@ -9,11 +9,10 @@ use writ_model::{
     Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
-use crate::masking::equality_filters::is_fixed;
-use crate::masking::mask_expressions;
-use crate::masking::mask_expressions::value;
-use crate::resolve::overlay::CatalogOverlay;
-use crate::resolve::scope::family;
+use crate::mask_sql::mask_expressions::{self, value};
+use crate::names::overlay::CatalogOverlay;
+use crate::names::scope::family;
+use crate::syntax_tree::nodes::is_fixed;
 use crate::syntax_tree::parse;
 use crate::system_catalogs;
 

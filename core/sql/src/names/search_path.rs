@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_model::Relation;
 
 use crate::hints::StatementHints;
-use crate::resolve::overlay::CatalogOverlay;
+use crate::names::overlay::CatalogOverlay;
 
 /// The session state that names are resolved with.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

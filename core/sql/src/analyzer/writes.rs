@@ -1,0 +1,117 @@
+//! The findings about the statements that change rows.
+
+use pg_query::protobuf as pb;
+use writ_model::facts::WriteExtent;
+use writ_model::{Catalog, ColumnMasks, Relation};
+
+use crate::mask_sql::mask;
+
+/// The writes that the analyser has found, and what is proven about their extent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WriteExtents {
+    seen: u32,
+    pub(crate) shown: u32,
+    pub(crate) least: WriteExtent,
+    pub(crate) along: u32,
+    /// The number of times that an object was found to be altered or dropped.
+    pub(crate) alterations: usize,
+}
+
+impl Default for WriteExtents {
+    fn default() -> Self {
+        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0, alterations: 0 }
+    }
+}
+
+impl WriteExtents {
+    /// Records a write whose extent is not known yet.
+    pub(crate) fn note(&mut self) {
+        self.seen = self.seen.saturating_add(1);
+    }
+
+    /// Returns the number of writes found.
+    pub(crate) fn seen(self) -> u32 {
+        self.seen
+    }
+
+    /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
+    /// result.
+    pub(crate) fn extent(self) -> WriteExtent {
+        if self.shown == self.seen { self.least } else { WriteExtent::Everything }
+    }
+
+    /// Returns the maximum number of rows that foreign key actions change for each written row.
+    pub(crate) fn along(self) -> u32 {
+        self.along
+    }
+}
+
+/// The rows that the INSERTs of a query string propose.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ProposedRows {
+    /// The number of rows, or `None` if it is unknown.
+    pub(crate) rows: Option<u32>,
+    /// Each ON CONFLICT.
+    conflicts: Vec<ConflictClause>,
+}
+
+impl Default for ProposedRows {
+    fn default() -> Self {
+        Self { rows: Some(0), conflicts: Vec::new() }
+    }
+}
+
+impl ProposedRows {
+    pub(crate) fn note(&mut self, clause: &pb::OnConflictClause, relation: Option<&Relation>) {
+        let named = |infer: &pb::InferClause| {
+            let name = |element: &pg_query::Node| match &element.node {
+                Some(pg_query::NodeEnum::IndexElem(element)) if !element.name.is_empty() => {
+                    Some(element.name.clone())
+                }
+                _ => None,
+            };
+            infer.index_elems.iter().map(name).collect::<Option<Vec<String>>>()
+        };
+        let columns = clause.infer.as_deref().and_then(named).filter(|columns| !columns.is_empty());
+        let (relation, updates) = (relation.map(|relation| relation.oid), updates(clause));
+        self.conflicts.push(ConflictClause { relation, columns, updates });
+    }
+
+    /// Returns true if a masked column determines which row is updated.
+    pub(crate) fn finds_by_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        self.conflicts.iter().any(|one| one.updates && one.is_masked(catalog, masks))
+    }
+
+    /// Returns true if DO NOTHING reveals, without an error, whether a masked column already has a
+    /// proposed value.
+    pub(crate) fn answers_always(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        self.conflicts.iter().any(|one| !one.updates && one.is_masked(catalog, masks))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ConflictClause {
+    relation: Option<u32>,
+    /// The columns of the conflict target. `None` stands for those of any key.
+    columns: Option<Vec<String>>,
+    /// True for DO UPDATE, whose change identifies the conflicting row.
+    updates: bool,
+}
+
+impl ConflictClause {
+    fn is_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        let Some(relation) = self.relation.and_then(|oid| catalog.relation_by_oid(oid)) else {
+            return true;
+        };
+        let masked = mask::of(catalog.into(), masks, relation, false);
+        match &self.columns {
+            Some(columns) => columns.iter().any(|column| masked.contains_key(column)),
+            None => !masked.is_empty(),
+        }
+    }
+}
+
+/// Returns true unless the action of ON CONFLICT is DO NOTHING.
+pub(crate) fn updates(clause: &pb::OnConflictClause) -> bool {
+    clause.action() != pb::OnConflictAction::OnconflictNothing
+}

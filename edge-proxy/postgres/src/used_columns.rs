@@ -1,0 +1,69 @@
+//! Collects the columns that a deployment's sessions read and write, for its report.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use writ_model::facts::ValueRetention;
+use writ_model::lineage::ColumnAssignment;
+use writ_model::{RelationUse, StatementFacts, StatementKind};
+
+/// The columns that a deployment's statements have used.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct UsedColumns(Mutex<ColumnUses>);
+
+impl UsedColumns {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ColumnUses> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a number that grows with each new use.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        let uses = self.lock();
+        uses.read.len() + uses.written.len() + uses.assignments.len()
+    }
+
+    #[cold]
+    pub(crate) fn note(&self, text: &[u8], facts: &StatementFacts) {
+        use StatementKind as K;
+        let columns = |it: &RelationUse| {
+            it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
+        };
+        let may_assign = facts.rows.copies != ValueRetention::No
+            || !facts.opaque.is_empty()
+            || !facts.defines.is_empty();
+        let assignments =
+            may_assign.then(|| writ_sql::column_assignments(&String::from_utf8_lossy(text)));
+        let mut uses = self.lock();
+        for assignment in assignments.unwrap_or_default() {
+            if uses.assignments.len() < ASSIGNMENTS_MAX && !uses.assignments.contains(&assignment) {
+                uses.assignments.push(assignment);
+            }
+        }
+        uses.is_incomplete |=
+            !facts.opaque.is_empty() || facts.runs_users_code() || facts.kinds.contains(&K::Do);
+        uses.read.extend(facts.reads.iter().flat_map(columns));
+        if facts.kinds.iter().any(|it| matches!(it, K::Insert | K::Update | K::Merge | K::CopyIn)) {
+            uses.written.extend(facts.writes.iter().flat_map(columns));
+        }
+    }
+}
+
+/// Columns are given by the OID of their table and their name.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ColumnUses {
+    pub(crate) read: BTreeSet<(u32, String)>,
+    pub(crate) written: BTreeSet<(u32, String)>,
+    pub(crate) assignments: Vec<ColumnAssignment>,
+    /// True if a statement may have used other columns. A stored copy may lack the last statements.
+    #[serde(skip, default = "always")]
+    pub(crate) is_incomplete: bool,
+}
+
+/// The most distinct assignments that are remembered.
+pub(crate) const ASSIGNMENTS_MAX: usize = 10_000;
+
+fn always() -> bool {
+    true
+}
