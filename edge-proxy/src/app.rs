@@ -21,7 +21,7 @@ use writ_node::{
 };
 use writ_proto::v1;
 
-use crate::accept::acceptor::{ClientAcceptor, OPENINGS_MAX};
+use crate::accept::acceptor::ClientAcceptor;
 use crate::accept::authentication::Authenticator;
 use crate::accept::listener::accept;
 use crate::control_plane::approvals::ApprovalClient;
@@ -30,26 +30,27 @@ use crate::control_plane::shared_usage::SharedUsage;
 use crate::database::registry::DatabaseRegistry;
 use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
+use crate::health::{EdgeHealth, behind_pooler, errors, unreached};
 use crate::limits::{LimitsConfig, ResourceLimiter};
+use crate::login::{LoginService, OPENINGS_MAX};
 use crate::mask_key::MaskKey;
 use crate::mcp::{McpConfig, McpListener};
-use crate::session::registry::{SessionEvent, SessionRegistry};
-use crate::session::task::SessionServices;
-use crate::session::workers::SessionWorkers;
-use crate::spool::directories::SpoolDirectories;
+use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
+use crate::spool::directories::{self, SpoolDirectories};
 use crate::spool::journal::SpoolJournal;
-use crate::spool::shipper::{ShipPorts, ShipStatus};
-use crate::spool::{Spool, backlog, directories, shipper};
+use crate::spool::shipper::{self, ShipPorts, ShipStatus};
+use crate::spool::{Spool, backlog};
 pub use crate::start_error::StartError;
+use crate::supervision::SessionServices;
+use crate::supervision::workers::SessionWorkers;
+use crate::takeover::ListenerRole;
 use crate::takeover::cancel_router::CancelRouter;
-use crate::takeover::control_socket::PendingControlSocket;
+use crate::takeover::control_socket::{self, PendingControlSocket};
 use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
 use crate::takeover::retire::RetirementTask;
-use crate::takeover::successor::TakeoverOffer;
-use crate::takeover::{ListenerRole, control_socket, successor};
-use crate::telemetry::health::{EdgeHealth, behind_pooler, errors, unreached};
-use crate::telemetry::metrics::{EdgeMetrics, HealthSource};
-use crate::telemetry::{self, SpanExporter, Telemetry, metrics};
+use crate::takeover::successor::{self, TakeoverOffer};
+use crate::telemetry::metrics::{self, EdgeMetrics, HealthSource};
+use crate::telemetry::{self, SpanExporter, Telemetry};
 use crate::upstream::{CredentialSources, CredentialsConfig};
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
@@ -126,7 +127,7 @@ pub struct EdgePorts {
     /// Generates session ids that are unique across the fleet.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
-    pub random: crate::accept::acceptor::RandomSource,
+    pub random: crate::login::RandomSource,
 }
 
 /// A running edge.
@@ -310,18 +311,20 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             .map_err(StartError::Tls)?,
         authenticator: Authenticator::new(clock.clone(), random, metrics.clone(), timeout),
         transport: config.transport.clone(),
-        databases: Arc::clone(&databases),
-        sessions: Arc::clone(&sessions),
         cancels: Arc::clone(&cancels),
-        drain: Arc::clone(&drain),
-        sessions_max: config.sessions_max,
-        rooms: Arc::new(Semaphore::new(config.sessions_max.min(Semaphore::MAX_PERMITS))),
-        openings: Arc::new(Semaphore::new(OPENINGS_MAX)),
-        limits: Arc::clone(&limits),
         mask_key,
-        shared: Arc::new(shared),
-        session_id: ports.session_id,
-        random: ports.random,
+        login: Arc::new(LoginService {
+            databases: Arc::clone(&databases),
+            sessions: Arc::clone(&sessions),
+            drain: Arc::clone(&drain),
+            sessions_max: config.sessions_max,
+            rooms: Arc::new(Semaphore::new(config.sessions_max.min(Semaphore::MAX_PERMITS))),
+            openings: Arc::new(Semaphore::new(OPENINGS_MAX)),
+            limits: Arc::clone(&limits),
+            shared: Arc::new(shared),
+            session_id: ports.session_id,
+            random: ports.random,
+        }),
     });
 
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -330,7 +333,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
-    tasks.spawn(acceptor.shared.approvals.clone().watch_databases(Arc::clone(&databases)));
+    tasks.spawn(acceptor.login.shared.approvals.clone().watch_databases(Arc::clone(&databases)));
     tasks.spawn(keep_following(
         followed,
         identity_sent,
@@ -405,7 +408,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         cancels,
         stop: stop.clone(),
         drain: Arc::clone(&drain),
-        acceptor,
+        login: Arc::clone(&acceptor.login),
         keep_sessions: config.restart.keep_sessions,
         patience: config.restart.drain_patience,
         retired,

@@ -19,8 +19,8 @@ use writ_model::sqlstate;
 use writ_node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
 use writ_proto::v1;
 
-use crate::accept::acceptor::ClientRefusal;
-use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice};
+use crate::open_sessions::registry::{SessionEvent, SessionRegistry, TerminationNotice};
+use crate::refusal::ClientRefusal;
 
 /// The file in the data directory that marks the edge as drained.
 const FILE: &str = "drained.json";
@@ -197,7 +197,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::session::registry::testing::enter;
+    use crate::open_sessions::registry::testing::enter;
 
     fn said(draining: bool, ends_in_ms: u64) -> v1::Drain {
         v1::Drain { draining, ends_in_ms, by: "user:ada".into(), reason: "new kernel".into() }

@@ -12,7 +12,7 @@ use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_model::sqlstate::SqlState;
 use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 
-use crate::accept::acceptor::ClientRefusal;
+use crate::refusal::ClientRefusal;
 
 /// Default limit on the concurrent sessions of one agent.
 pub const SESSIONS_PER_AGENT_MAX: usize = 40;

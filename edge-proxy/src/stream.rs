@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
 
 /// A plain TCP stream, a TLS stream over TCP, or a stream inside this process.
 #[derive(Debug)]
@@ -138,6 +139,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     }
 }
 
+/// A client connection. Plaintext is accepted only if the configuration allows it.
+pub type ClientStream = MaybeTls<TlsStream<TcpStream>>;
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -145,7 +149,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::accept::handshake::ClientStream;
+    use crate::stream::ClientStream;
 
     async fn pair() -> (TcpStream, ClientStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

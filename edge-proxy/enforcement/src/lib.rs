@@ -14,6 +14,7 @@ mod end_reason;
 pub mod login;
 mod metering;
 mod recording;
+mod session_control;
 pub mod throttle;
 pub mod usage;
 
@@ -41,6 +42,10 @@ pub use metering::row_limit::{ApprovedLimits, LimitedStatement, RowCheck, RowLim
 pub use metering::session_usage::SessionUsage;
 pub use recording::{
     BindValues, IntentParts, Journal, JournalFull, RunningStatement, StatementRecorder,
+};
+pub use session_control::{
+    ActivitySnapshot, CancelRequest, FIRST_PROCESS_ID, OwnSessionPredicate, SessionState,
+    StopRequest,
 };
 pub use throttle::{RequestKind, StatementThrottle, ThrottleOutcome};
 pub use usage::accounts::UsageAccounts;

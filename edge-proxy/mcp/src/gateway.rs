@@ -1,15 +1,16 @@
 //! The interface through which the MCP server reaches the rest of the edge.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::Serialize;
-use tokio::io::DuplexStream;
 use writ_model::delegation::DelegationUsage;
 use writ_model::{
     AuthenticationFacts, Delegation, PrincipalId, Secret, SessionChannel, SessionId, Timestamp,
 };
 
 use crate::Refusal;
+use crate::output::ResultRows;
 
 /// An agent whose token was verified for the current request.
 #[derive(Debug, Clone)]
@@ -159,10 +160,12 @@ pub trait Gateway: Send + Sync {
     /// Returns a template's SQL with these values as literals. `None` among them is NULL.
     fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String>;
 
-    /// Starts a session. The stream continues the PostgreSQL protocol after the startup message.
-    fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream;
-    /// Cancels the running or held statement of the session with this cancel key.
-    fn cancel(&self, process_id: i32, key: &[u8]);
+    /// Starts a session, and logs in with the caller's token.
+    async fn connect(
+        &self,
+        caller: &Caller,
+        request: SessionRequest<'_>,
+    ) -> Result<Box<dyn GatewaySession>, Refusal>;
     /// Returns the approval requests of one of the caller's sessions, oldest first. Returns `None`
     /// if the control plane does not answer.
     async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>>;
@@ -171,3 +174,46 @@ pub trait Gateway: Send + Sync {
     /// Writes the audit record of a refused request.
     fn record(&self, call: RefusedCall<'_>);
 }
+
+/// The result of a statement that succeeded.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Completed {
+    /// The command tag, such as `DELETE 3`.
+    pub command: String,
+    /// The rows and the notices.
+    pub rows: ResultRows,
+}
+
+/// The reason that a statement did not succeed.
+#[derive(Debug)]
+pub enum Failed {
+    /// The statement was refused or rolled back. The session is still usable.
+    Rejected(Refusal),
+    /// The session ended, so the statement's effect is unknown.
+    Lost(Refusal),
+}
+
+/// Cancels the running or held statement of one session.
+pub type CancelHandle = Arc<dyn Fn() + Send + Sync>;
+
+/// A logged-in session of any engine. Dropping it cancels its statement and ends it.
+#[async_trait::async_trait]
+pub trait GatewaySession: Send {
+    /// Runs one statement. The database stops after `rows_max` rows, unless that is 0. `on_held` receives the id of each
+    /// approval request that the statement waits for.
+    async fn run(
+        &mut self,
+        sql: &str,
+        rows_max: i32,
+        on_held: &HoldCallback<'_>,
+    ) -> Result<Completed, Failed>;
+    /// Returns true if an idle session can take a statement.
+    fn is_usable(&mut self) -> bool;
+    /// Returns true if the session has sent a notice.
+    fn had_notice(&self) -> bool;
+    /// Returns a handle that works while a statement runs.
+    fn cancel_handle(&self) -> CancelHandle;
+}
+
+/// Receives the id of an approval request.
+pub type HoldCallback<'a> = dyn Fn(&str) + Sync + 'a;

@@ -5,7 +5,6 @@
 //! records are the session's, as for any other client.
 
 mod changes;
-mod connection;
 pub mod gateway;
 mod handler;
 mod http;
@@ -18,6 +17,7 @@ mod tools;
 use std::time::Duration;
 
 pub use http::{ServerSettings, serve};
+pub use output::ResultRows;
 pub use refusal::Refusal;
 
 /// The longest that a call waits for a statement or an approval. Clients give up after 60 seconds,

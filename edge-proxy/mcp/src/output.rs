@@ -61,16 +61,18 @@ pub(crate) fn size_in_result(value: &impl Serialize) -> usize {
 
 /// The rows and notices of a statement, cut to fit into a result.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct ResultRows {
+pub struct ResultRows {
     columns: Vec<String>,
     rows: Vec<Vec<Value>>,
     notices: Vec<String>,
     size: usize,
-    pub(crate) truncated: bool,
+    /// True if rows or values are missing.
+    pub truncated: bool,
 }
 
 impl ResultRows {
-    pub(crate) fn set_columns(&mut self, mut names: Vec<String>) {
+    /// Sets the names of the columns.
+    pub fn set_columns(&mut self, mut names: Vec<String>) {
         while size_in_result(&names) > LIST_CHARS_MAX / 2 {
             names.truncate(names.len() * 9 / 10);
             self.truncated = true;
@@ -79,7 +81,8 @@ impl ResultRows {
         self.columns = names;
     }
 
-    pub(crate) fn add_notice(&mut self, text: &str) {
+    /// Adds a notice, if there is room.
+    pub fn add_notice(&mut self, text: &str) {
         let notice = shortened(text, NOTICE_CHARS_MAX);
         if self.notices.len() < NOTICES_MAX && self.reserve(size_in_result(&notice)) {
             self.notices.push(notice);
@@ -87,12 +90,12 @@ impl ResultRows {
     }
 
     /// Returns true if a further row could be kept.
-    pub(crate) fn wants_rows(&self) -> bool {
+    pub fn wants_rows(&self) -> bool {
         !self.truncated || self.rows.is_empty()
     }
 
     /// Adds a row if it fits. The long values of the first row are cut until it does.
-    pub(crate) fn add_row(&mut self, mut row: Vec<Value>) {
+    pub fn add_row(&mut self, mut row: Vec<Value>) {
         row.truncate(self.columns.len());
         let mut chars_max = LIST_CHARS_MAX;
         while self.rows.len() < ROWS_MAX && chars_max > 0 {

@@ -66,6 +66,14 @@ impl Refusal {
         }
     }
 
+    /// Marks the refusal as Writ's own, made by these rules.
+    #[must_use]
+    pub fn decided_by(self, rules: &str) -> Self {
+        let refusal =
+            if self.code == "cancelled" { Self::not_approved(&self.message) } else { self };
+        Self { rule: shortened(rules, 300), ..refusal }
+    }
+
     /// Creates the refusal for a token that is not accepted.
     #[must_use]
     pub fn invalid_token(message: &str) -> Self {

@@ -12,8 +12,8 @@ use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::{DelegationId, DurationMs, SessionChannel, Timestamp, sqlstate};
 
 use crate::changes::{ChangeKey, ChangeState, Changes, Handle};
-use crate::connection::{Connection, Failed};
 use crate::gateway::{Caller, Gateway, RefusedCall, SessionRequest};
+use crate::gateway::{Failed, GatewaySession};
 use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, size_in_result};
 use crate::refusal::shortened;
 use crate::{CALL_TIME_MAX, Refusal};
@@ -33,13 +33,15 @@ const IDLE_SESSIONS_MAX: usize = 2;
 
 /// The inputs to policy that a session is opened with: delegation, database and client.
 type SessionKey = (DelegationId, String, IpAddr);
+/// A session, and the time of its last call.
+type IdleSession = (Box<dyn GatewaySession>, Timestamp);
 
 /// The tools and the state that their calls share.
 pub(crate) struct Tools {
     pub(crate) gateway: Arc<dyn Gateway>,
     pub(crate) changes: Arc<Changes>,
     console_url: Option<String>,
-    idle: Mutex<HashMap<SessionKey, Vec<(Connection, Timestamp)>>>,
+    idle: Mutex<HashMap<SessionKey, Vec<IdleSession>>>,
     /// The current second and the number of calls in it.
     calls: Mutex<HashMap<DelegationId, (i64, u32)>>,
 }
@@ -292,19 +294,16 @@ impl Tools {
             Some(connection) => connection,
             None => {
                 let (channel, session) = (SessionChannel::Query, self.gateway.new_session_id());
-                Connection::open(
-                    &self.gateway,
-                    caller,
-                    SessionRequest { database: &key.1, channel, session },
-                )
-                .await?
+                self.gateway
+                    .connect(caller, SessionRequest { database: &key.1, channel, session })
+                    .await?
             }
         };
         // One more row shows whether there are more. The budget is not charged for the rest.
-        let result = connection.run(sql, i32::try_from(ROWS_MAX + 1).unwrap_or(0), |_| {}).await;
+        let result = connection.run(sql, i32::try_from(ROWS_MAX + 1).unwrap_or(0), &|_| {}).await;
         // A session gives some notices only once, such as the one about a filter on a masked column.
         // Every call needs them.
-        if !connection.had_notice {
+        if !connection.had_notice() {
             let mut idle = self.idle.lock();
             let own = idle.entry(key).or_default();
             own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
@@ -314,7 +313,7 @@ impl Tools {
         Ok(if rows.truncated { rows.output().with(advice) } else { rows.output() })
     }
 
-    fn idle_session(&self, key: &SessionKey) -> Option<Connection> {
+    fn idle_session(&self, key: &SessionKey) -> Option<Box<dyn GatewaySession>> {
         let mut idle = self.idle.lock();
         let own = idle.get_mut(key)?;
         std::iter::from_fn(|| own.pop()).find_map(|(mut it, _)| it.is_usable().then_some(it))

@@ -24,7 +24,6 @@ pub mod wire;
 pub use gate::{Gate, PostgresDecision, SessionNames};
 pub use outbox::{Effect, Outbox};
 pub use session::{
-    ActivitySnapshot, BackendStatements, Session, SessionState, StepContext,
-    client_message_bytes_max, closing, is_meaningful, login_change, lost_access, write_grace,
+    BackendStatements, Session, StepContext, client_message_bytes_max, closing, is_meaningful,
+    login_change, lost_access, write_grace,
 };
-pub use stop_session::{FIRST_PROCESS_ID, StopRequest};

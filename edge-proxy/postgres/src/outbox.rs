@@ -2,11 +2,10 @@
 //! perform.
 
 use bytes::BytesMut;
-use writ_enforcement::{ApprovalSubmission, EndReason, Permit, PreparePermit};
+use writ_enforcement::{ApprovalSubmission, EndReason, Permit, PreparePermit, StopRequest};
 use writ_model::{ApprovalId, BindingDigest, Epoch, Timestamp};
 
 use crate::gate::approval_support::DryRunRequest;
-use crate::stop_session::StopRequest;
 
 /// An action that the I/O shell must perform for the session.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,63 +5,50 @@
 
 use std::collections::BTreeSet;
 
+use writ_enforcement::{FIRST_PROCESS_ID, StopRequest};
 use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
 /// The maximum length of such a call, in bytes.
 const TEXT_BYTES_MAX: usize = 128;
 
-/// The smallest process id that the edge hands out. Linux gives no process an id this large.
-pub const FIRST_PROCESS_ID: i32 = 1 << 22;
-
-/// A request to cancel or terminate a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StopRequest {
-    /// The process id that the session's client was given.
-    pub process_id: i32,
-    /// True to terminate the session, and false to cancel only its statement.
-    pub ends: bool,
+/// Parses SQL that is exactly `SELECT pg_cancel_backend(N)` or `SELECT
+/// pg_terminate_backend(N)`.
+pub(crate) fn read(text: &str) -> Option<StopRequest> {
+    let call = text.trim_end_matches([';', ' ', '\n']).strip_suffix(')')?;
+    if call.len() > TEXT_BYTES_MAX {
+        return None;
+    }
+    let call = call.trim_start().to_ascii_lowercase();
+    let call = call.strip_prefix("select")?.strip_prefix([' ', '\n'])?.trim_start();
+    let (name, number) = call.strip_prefix("pg_catalog.").unwrap_or(call).split_once('(')?;
+    let ends = match name {
+        "pg_cancel_backend" => false,
+        "pg_terminate_backend" => true,
+        _ => return None,
+    };
+    let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
+    Some(StopRequest { process_id, ends })
 }
 
-impl StopRequest {
-    /// Parses SQL that is exactly `SELECT pg_cancel_backend(N)` or `SELECT
-    /// pg_terminate_backend(N)`.
-    pub(crate) fn read(text: &str) -> Option<Self> {
-        let call = text.trim_end_matches([';', ' ', '\n']).strip_suffix(')')?;
-        if call.len() > TEXT_BYTES_MAX {
-            return None;
-        }
-        let call = call.trim_start().to_ascii_lowercase();
-        let call = call.strip_prefix("select")?.strip_prefix([' ', '\n'])?.trim_start();
-        let (name, number) = call.strip_prefix("pg_catalog.").unwrap_or(call).split_once('(')?;
-        let ends = match name {
-            "pg_cancel_backend" => false,
-            "pg_terminate_backend" => true,
-            _ => return None,
-        };
-        let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
-        Some(Self { process_id, ends })
-    }
+fn function(stop: StopRequest) -> &'static str {
+    if stop.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
+}
 
-    fn function(self) -> &'static str {
-        if self.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
-    }
+/// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
+/// session.
+pub(crate) fn sent(stop: StopRequest, stops: bool) -> String {
+    format!("SELECT {stops} AS {}", function(stop))
+}
 
-    /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
-    /// session.
-    pub(crate) fn sent(self, stops: bool) -> String {
-        format!("SELECT {stops} AS {}", self.function())
-    }
-
-    /// Returns the facts for policy evaluation and the audit record.
-    pub(crate) fn facts(self) -> StatementFacts {
-        StatementFacts {
-            kinds: BTreeSet::from([StatementKind::Select]),
-            statements: 1,
-            extent: WriteExtent::Bounded,
-            functions: BTreeSet::from([format!("pg_catalog.{}", self.function())]),
-            ..StatementFacts::default()
-        }
+/// Returns the facts for policy evaluation and the audit record.
+pub(crate) fn facts(stop: StopRequest) -> StatementFacts {
+    StatementFacts {
+        kinds: BTreeSet::from([StatementKind::Select]),
+        statements: 1,
+        extent: WriteExtent::Bounded,
+        functions: BTreeSet::from([format!("pg_catalog.{}", function(stop))]),
+        ..StatementFacts::default()
     }
 }
 
@@ -86,7 +73,7 @@ mod tests {
             ("selectpg_cancel_backend(7000000)", None),
             ("SELECT pg_reload_conf()", None),
         ] {
-            assert_eq!(StopRequest::read(text), expected, "{text}");
+            assert_eq!(read(text), expected, "{text}");
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::accept::acceptor::ClientAcceptor;
-use crate::session::workers::SessionWorkers;
+use crate::supervision::workers::SessionWorkers;
 
 /// Accepts clients until `stopped` becomes true.
 pub(crate) async fn accept(

@@ -2,7 +2,6 @@
 
 pub mod acceptor;
 pub mod authentication;
-pub(crate) mod client_certificates;
 pub mod handshake;
 pub(crate) mod listener;
 pub mod proxy_protocol;

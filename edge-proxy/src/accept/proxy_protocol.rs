@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use writ_model::sqlstate;
 use writ_node::client_address::ProxyNetworks;
 
-use super::acceptor::ClientRefusal;
+use crate::refusal::ClientRefusal;
 
 /// The longest header of version 1, in bytes.
 const LINE_BYTES_MAX: usize = 107;

@@ -15,8 +15,8 @@ use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
 use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
-use crate::session::listing;
-use crate::session::registry::{SessionEvent, SessionRegistry};
+use crate::open_sessions::listing;
+use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 
 /// The interval at which the edge looks for temporary access that has expired.
 const EXPIRY_CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -1,15 +1,25 @@
 //! Reads a database's catalog without waiting for locks that clients hold.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use tokio::sync::watch;
+use writ_classify::follow_keys;
 use writ_edge_postgres::catalog::{
-    DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_after,
-    parse_definitions,
+    CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without,
+    parse_catalog_after, parse_definitions,
 };
 use writ_model::Catalog;
+use writ_model::config::Database;
+use writ_node::Clock;
 
 use super::{DatabaseReadError, ask, only_text};
-use crate::upstream::{QueryError, UpstreamConnection};
+use crate::database::census::{CensusPorts, ServerCensus};
+use crate::database::sampler_task::TableSamplerHandle;
+use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
+use crate::database::{CONNECT, ColumnClassifierFn, DatabaseView, grants, open};
+use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
 
 /// The number of attempts to read the catalog with all unlocked definitions. After that, it is read
 /// without any definitions.
@@ -59,4 +69,243 @@ pub(super) async fn locked(
 
 fn is_timeout(error: &QueryError) -> bool {
     matches!(error, QueryError::Server(said) if said.sqlstate == TIMED_OUT)
+}
+
+/// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
+/// tables.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The maximum time that a new catalog waits for its new tables to be sampled. The session that
+/// created them is waiting, and others may be too.
+const LOOK_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The maximum sampling wait for the first catalog, without which no statement can be decided. It
+/// is shorter than the time that sessions wait for that catalog.
+const FIRST_LOOK_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// Selects the maximum number of concurrent connections that the edge's login may have.
+const CONNECTIONS_QUERY: &str = "
+SELECT LEAST(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,
+  (SELECT NULLIF(rolconnlimit, -1) FROM pg_roles WHERE rolname = SESSION_USER),
+  (SELECT NULLIF(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
+
+/// Reads a PostgreSQL database's catalog, and has its tables sampled.
+struct PostgresCatalogSource {
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    clock: Clock,
+    connection: Option<UpstreamConnection>,
+    /// The catalog fingerprint of the published view. Empty before the first view.
+    fingerprint: String,
+    /// The definitions that could not be read for the published view.
+    unread: DefinitionOids,
+    examination: TableSamplerHandle,
+    census: Option<ServerCensus>,
+    /// The findings' change counter at the time of the published view.
+    looks: u64,
+    publish: watch::Sender<Option<Arc<DatabaseView>>>,
+    grants: grants::PrivilegesByLogin,
+    observed: Arc<ServerObservations>,
+}
+
+impl PostgresCatalogSource {
+    /// Returns the current view, reloading it if the database has changed.
+    async fn read(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+        if let Some(upstream) = self.connection.take() {
+            match self.read_on(upstream).await {
+                // A restart or a failover ended the connection since the last poll. A session may be
+                // waiting for this catalog, so connect again now.
+                Err(DatabaseReadError::Query(error)) if !error.connection_is_usable() => {}
+                outcome => return outcome,
+            }
+        }
+        let upstream = self.connect().await?;
+        self.read_on(upstream).await
+    }
+
+    async fn read_on(
+        &mut self,
+        mut upstream: UpstreamConnection,
+    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+        let asked = (self.clock)();
+        let view = self.read_from(&mut upstream).await?;
+        self.observed.as_of.fetch_max(asked.0, Ordering::Relaxed);
+        if let Some(census) = &mut self.census
+            && let Err(error) = census.look(&mut upstream, asked).await
+        {
+            tracing::warn!(database = %self.database.name, %error, "could not read the server's session count");
+            return Ok(view);
+        }
+        // Reuse the connection only after success: an error leaves it in an unknown state.
+        self.connection = Some(upstream);
+        Ok(view)
+    }
+
+    async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
+        let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+        let opened = open(target, &CONNECT, CATALOG_TIMEOUT).await;
+        let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
+        self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
+        let mut upstream = opened?;
+        let connections = only_text(ask(&mut upstream, CONNECTIONS_QUERY).await?)?;
+        let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
+        self.observed.connections_max.store(connections, Ordering::Relaxed);
+        Ok(upstream)
+    }
+
+    async fn read_from(
+        &mut self,
+        upstream: &mut UpstreamConnection,
+    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+        // Before the catalog: a change in between then shows as a new fingerprint next time.
+        let asked = (self.clock)();
+        let mut fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        fingerprint += &grants::fingerprint(upstream, &self.database).await?;
+        // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
+        let took = (self.clock)().0.saturating_sub(asked.0);
+        self.observed.took_micros.store(took, Ordering::Relaxed);
+        let known = self.publish.borrow().clone();
+        let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
+        let catalog = match &unchanged {
+            Some(view) => self.read_the_rest(upstream, &view.catalog).await?,
+            None => self.read_anew(upstream, known.as_deref()).await?,
+        };
+        self.fingerprint = fingerprint;
+        Ok(self.renew(known, catalog))
+    }
+
+    /// Reloads the catalog after the database has changed.
+    async fn read_anew(
+        &mut self,
+        upstream: &mut UpstreamConnection,
+        known: Option<&DatabaseView>,
+    ) -> Result<Arc<Catalog>, DatabaseReadError> {
+        let before = known.map(|view| Arc::clone(&view.catalog));
+        let wait = if before.is_some() { LOOK_WAIT_MAX } else { FIRST_LOOK_WAIT_MAX };
+        let reading = read_catalog(upstream, before, &self.unread).await?;
+        // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
+        // that, as they do after this edge's own DDL.
+        let versions = &reading.catalog.behind().versions;
+        let has_new_code = known.is_some_and(|view| view.catalog.behind().versions != *versions);
+        if has_new_code && self.observed.ddl.are_read() {
+            drop(self.observed.ddl.begin());
+        }
+        self.grants = grants::read(upstream, &self.database).await?;
+        self.unread = reading.unread;
+        let catalog = Arc::new(reading.catalog);
+        self.examination.look_into(&catalog, wait).await;
+        Ok(catalog)
+    }
+
+    /// Retries the definitions that could not be read earlier. Returns the same catalog if none has
+    /// become readable.
+    async fn read_the_rest(
+        &mut self,
+        upstream: &mut UpstreamConnection,
+        catalog: &Arc<Catalog>,
+    ) -> Result<Arc<Catalog>, DatabaseReadError> {
+        if self.unread.is_empty() || self.unread.is_subset(&locked(upstream).await?) {
+            return Ok(Arc::clone(catalog));
+        }
+        let reading = read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread).await?;
+        if reading.unread == self.unread {
+            return Ok(Arc::clone(catalog));
+        }
+        self.unread = reading.unread;
+        let catalog = Arc::new(reading.catalog);
+        self.examination.look_into(&catalog, LOOK_WAIT_MAX).await;
+        Ok(catalog)
+    }
+
+    /// Publishes a view of `catalog` with the current findings. Returns the previous view if
+    /// nothing has changed.
+    fn renew(
+        &mut self,
+        known: Option<Arc<DatabaseView>>,
+        catalog: Arc<Catalog>,
+    ) -> Arc<DatabaseView> {
+        let looks = self.examination.looks();
+        let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
+        if let Some(view) = same.clone().filter(|_| looks == self.looks) {
+            return view;
+        }
+        self.looks = looks;
+        let (mut findings, is_classified) = self.examination.of(&catalog);
+        follow_keys(&mut findings, &catalog);
+        // Unchanged findings must not create a new view, which would invalidate results cached for
+        // the old one.
+        let says_so = |view: &Arc<DatabaseView>| {
+            *view.findings == findings && view.is_classified == is_classified
+        };
+        if let Some(view) = same.filter(says_so) {
+            return view;
+        }
+        let version = known.map_or(0, |view| view.version) + 1;
+        let (findings, grants) = (Arc::new(findings), self.grants.clone());
+        let view = Arc::new(DatabaseView { version, catalog, grants, findings, is_classified });
+        self.publish.send_replace(Some(Arc::clone(&view)));
+        view
+    }
+}
+
+impl DatabaseWatch {
+    /// Starts watching a PostgreSQL database. Requires a tokio runtime. Errors are logged, and the task
+    /// retries indefinitely.
+    #[must_use]
+    pub fn start(
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        classifier: ColumnClassifierFn,
+        clock: Clock,
+        census: Option<CensusPorts>,
+        idle_after: Option<Duration>,
+    ) -> Self {
+        Self::spawn(database.name.clone(), idle_after, |publish, observed| PostgresCatalogSource {
+            examination: TableSamplerHandle::start(
+                database.clone(),
+                Arc::clone(&credentials),
+                classifier,
+            ),
+            census: census
+                .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
+            database,
+            credentials,
+            clock,
+            connection: None,
+            fingerprint: String::new(),
+            unread: DefinitionOids::default(),
+            looks: 0,
+            publish,
+            grants: grants::PrivilegesByLogin::new(),
+            observed,
+        })
+    }
+}
+
+impl CatalogSource for PostgresCatalogSource {
+    async fn current_view(&mut self) -> Result<Arc<DatabaseView>, String> {
+        self.read().await.map_err(|error| error.to_string())
+    }
+
+    async fn wait_for_findings(&mut self) {
+        self.examination.goes_on().await;
+    }
+
+    fn is_sampled(&self) -> bool {
+        self.examination.is_done()
+    }
+
+    async fn disconnect(&mut self) {
+        self.examination.disconnect();
+        if let Some(mut upstream) = self.connection.take() {
+            if let Some(census) = &mut self.census {
+                census.suspend(&mut upstream, (self.clock)()).await;
+            }
+            upstream.close().await;
+        }
+    }
+
+    async fn start_sampling(&mut self, catalog: &Arc<Catalog>) {
+        self.examination.look_into(catalog, Duration::ZERO).await;
+    }
 }

@@ -14,6 +14,7 @@ pub mod registry;
 pub mod role_setup;
 mod sample;
 mod sampler_task;
+pub(crate) mod session_connection;
 mod table_growth;
 #[cfg(test)]
 mod tests;

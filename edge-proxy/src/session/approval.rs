@@ -1,17 +1,16 @@
 //! The parts of a session that handle a statement that is held for approval or runs under one.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use writ_edge_postgres::StepContext;
 use writ_edge_postgres::gate::approval_support::DryRunRequest;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason};
+use writ_model::Catalog;
 use writ_model::approval::impact::{DryRunResult, WriteCause};
-use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch};
 
-use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
+use crate::control_plane::approvals::ApprovalRequester;
 use crate::database::{EstimateRequest, estimate};
-use crate::session::registry::SessionEvent;
+use crate::open_sessions::registry::SessionEvent;
 use crate::session::task::SessionTask;
 use crate::upstream::QueryParameters;
 
@@ -31,10 +30,6 @@ fn cascades(ask: &ApprovalSubmission) -> Vec<String> {
 }
 
 impl SessionTask {
-    fn news_of(&self, number: u64) -> ApprovalNotifier {
-        ApprovalNotifier { number, events: self.events.clone() }
-    }
-
     pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
         ask.objects.extend(cascades(&ask));
         let requester = ApprovalRequester {
@@ -62,17 +57,16 @@ impl SessionTask {
             };
             estimate(served.session_target(login)?, request).await
         };
-        let news = self.news_of(ask.number);
-        self.asking = Some(self.shared.approvals.ask(ask, requester, rows, news));
+        self.supervisor.request_approval(ask, requester, rows);
     }
 
     pub(crate) fn dry_run(&mut self, request: Box<DryRunRequest>) {
-        let (served, events) = (Arc::clone(&self.served), self.events.clone());
+        let (served, events) = (Arc::clone(&self.served), self.supervisor.events.clone());
         let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
         let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login());
         let shared = served.dry_runs.share(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
-        self.shared.background.spawn(async move {
+        self.supervisor.shared.background.spawn(async move {
             let run = async || match served.session_target(login) {
                 Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
                 None => DryRunResult::not_measured("the session's role is no longer configured"),
@@ -83,24 +77,6 @@ impl SessionTask {
         });
     }
 
-    pub(crate) fn use_grant(
-        &self,
-        number: u64,
-        id: ApprovalId,
-        digest: BindingDigest,
-        epoch: Epoch,
-    ) {
-        let key = self.asking.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
-        let using = GrantToUse { id, key, digest, epoch };
-        self.shared.approvals.use_grant(using, self.news_of(number));
-    }
-
-    pub(crate) fn give_up_approval(&mut self, reason: &'static str) {
-        if let Some(asking) = self.asking.take() {
-            asking.give_up(reason);
-        }
-    }
-
     pub(crate) fn on_approval(&mut self, number: u64, news: ApprovalUpdate) {
         let ended = match &news {
             ApprovalUpdate::Ended(reason) => Some(reason.clone()),
@@ -108,40 +84,14 @@ impl SessionTask {
         };
         // If the session is holding another statement, the update is about that one.
         let runs = !self.session.is_held() && self.session.runs_approved(number);
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {
             Some(reason) if runs => {
                 let text = format!("the approval for the running statement has ended: {reason}");
-                self.close(crate::session::task::effects::shutdown(text), EndReason::Revoked);
+                self.close(crate::supervision::shutdown(text), EndReason::Revoked);
             }
             _ => self.session.on_approval(number, news, &mut cx),
-        }
-    }
-
-    /// Updates the metrics for held statements, and stops watching the request of a statement that
-    /// has finished.
-    pub(crate) fn note_held(&mut self) {
-        let metrics = &self.shared.metrics;
-        let held = self.session.is_held();
-        match (held, self.held) {
-            (true, None) => {
-                self.held = Some(Instant::now());
-                metrics.held.add(1);
-            }
-            (false, Some(since)) => {
-                self.held = None;
-                self.dry_run = None;
-                metrics.held.add(-1);
-                metrics.approval_wait.observe_since(since);
-            }
-            (true, Some(_)) | (false, None) => {}
-        }
-        let over = |number| !held && !self.session.runs_approved(number);
-        if self.asking.as_ref().is_some_and(|asking| over(asking.number))
-            && let Some(asking) = self.asking.take()
-        {
-            asking.forget();
         }
     }
 }

@@ -1,13 +1,9 @@
 //! The parts of a session that enforce the statement rate limit and the buffer budget.
 
-use std::time::Duration;
-
 use writ_edge_postgres::StepContext;
 use writ_enforcement::{DiagnosticMessage, EndReason};
-use writ_model::Timestamp;
 
 use crate::limits::LimitKind;
-use crate::session::registry::SessionEvent;
 use crate::session::task::SessionTask;
 
 /// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
@@ -15,23 +11,6 @@ use crate::session::task::SessionTask;
 const ROOM_BYTES: usize = 1024 * 1024;
 
 impl SessionTask {
-    /// Schedules a wakeup at `at` for a session whose next statement is rate limited.
-    pub(crate) fn wake_at(&self, at: Timestamp, refused: bool) {
-        let metrics = &self.shared.metrics;
-        if refused {
-            metrics.limited(LimitKind::Statements);
-        } else {
-            metrics.statements_delayed.add(1);
-        }
-        let wait = u64::try_from(at.0.saturating_sub((self.shared.clock)().0)).unwrap_or(0);
-        let events = self.events.clone();
-        self.shared.background.spawn(async move {
-            tokio::time::sleep(Duration::from_micros(wait)).await;
-            // Sending fails only if the session has ended.
-            let _ = events.send(SessionEvent::Wake);
-        });
-    }
-
     /// Charges the session's buffers to the edge's budget. While the budget is exhausted, client
     /// messages over `ROOM_BYTES` are refused, and a session that is buffering a server message
     /// over that size is ended.
@@ -41,18 +20,18 @@ impl SessionTask {
             + from_upstream
             + self.outbox.to_client.capacity()
             + self.outbox.to_upstream().capacity();
-        let grows = self.buffers.set(bytes);
-        let full = self.buffers.all().is_full();
+        let grows = self.supervisor.buffers.set(bytes);
+        let full = self.supervisor.buffers.all().is_full();
         self.session.set_message_room(if full { ROOM_BYTES } else { usize::MAX });
         let ends = full && grows && from_upstream > ROOM_BYTES;
         if !ends || self.session.ended().is_some() {
             return;
         }
-        self.shared.metrics.limited(LimitKind::Buffers);
-        let crate::accept::acceptor::ClientRefusal { code, reason, hint } =
-            self.buffers.all().refusal();
+        self.supervisor.shared.metrics.limited(LimitKind::Buffers);
+        let crate::refusal::ClientRefusal { code, reason, hint } =
+            self.supervisor.buffers.all().refusal();
         let message = DiagnosticMessage::fatal(code, reason, hint);
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
     }

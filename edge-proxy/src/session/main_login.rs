@@ -8,10 +8,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use writ_edge_postgres::{SessionNames, StepContext, login_change};
 
-use crate::accept::acceptor::{ClientRefusal, connect};
-use crate::session::buffered_peer::BufferedPeer;
+use crate::database::session_connection::connect;
+use crate::refusal::ClientRefusal;
 use crate::session::task::{SessionTask, UpstreamLink};
 use crate::upstream::UpstreamConnection;
+use crate::upstream::buffering::buffered_peer::BufferedPeer;
 
 /// Timeout for sending Terminate.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -65,7 +66,7 @@ impl SessionTask {
         let names = names
             .as_ref()
             .map_err(|refusal| format!("the main login could not connect: {}", refusal.reason));
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         login_change::on_connected(&mut self.session, names, &mut cx);
     }
@@ -76,7 +77,7 @@ impl SessionTask {
         };
         let mut main = std::mem::replace(&mut self.link, *writer);
         tokio::spawn(async move { tokio::time::timeout(CLOSE_WAIT_MAX, main.terminate()).await });
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         login_change::on_returned(&mut self.session, &mut cx);
     }

@@ -6,9 +6,9 @@ use futures::FutureExt;
 use writ_edge_postgres::StepContext;
 use writ_enforcement::{DiagnosticMessage, EndReason};
 
-use crate::accept::acceptor::{
-    ClientRefusal, client_encoding, connect, no_connection, put_parameter,
-};
+use crate::database::session_connection::{connect, no_connection};
+use crate::refusal::ClientRefusal;
+use crate::session::greeting::{client_encoding, put_parameter};
 use crate::session::task::{AcquireResult, PooledLink, SessionTask, UpstreamLink};
 use crate::upstream::pool::LeasedConnection;
 
@@ -46,7 +46,7 @@ impl SessionTask {
             Err(error) => {
                 let ClientRefusal { code, reason, hint } = no_connection(&self.served, error);
                 let message = DiagnosticMessage::fatal(code, reason, hint);
-                let now = (self.shared.clock)();
+                let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
             }

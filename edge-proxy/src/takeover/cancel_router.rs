@@ -9,13 +9,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use writ_edge_postgres::wire::startup::CancelRequest;
+use writ_enforcement::CancelRequest;
 use writ_model::Secret;
 use writ_node::Clock;
 
 use super::wire::TakeoverConnection;
 use super::{PredecessorMessage, SuccessorMessage};
-use crate::session::registry::{CancelDelivery, SessionRegistry};
+use crate::open_sessions::registry::{CancelDelivery, SessionRegistry};
 
 /// The maximum time to wait for a cancel request to reach the database.
 pub const CANCEL_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::cancel_router::CancelRouter;
 use super::predecessor::TakeoverServer;
-use crate::accept::acceptor::ClientAcceptor;
 use crate::drain::DrainController;
+use crate::login::LoginService;
 
 /// The grace period for clients that connected just before the handover, after which their idle
 /// connections are closed. It lets a program run the statement that it connected for.
@@ -31,8 +31,8 @@ pub struct RetirementTask {
     pub stop: watch::Sender<bool>,
     /// Ends the sessions.
     pub drain: Arc<DrainController>,
-    /// The client acceptor, which reports logins in progress.
-    pub acceptor: Arc<ClientAcceptor>,
+    /// The client login service, which reports logins in progress.
+    pub login: Arc<LoginService>,
     /// The time for which sessions stay open after the takeover, before they are drained.
     pub keep_sessions: Duration,
     /// The time that sessions then get to finish their work.
@@ -55,7 +55,7 @@ impl RetirementTask {
         );
         let passed_on = Arc::clone(&self.cancels).serve(wire);
         let drained = async {
-            settle(&self.acceptor).await;
+            settle(&self.login).await;
             let _ = tokio::time::timeout(self.keep_sessions, self.drain.empty()).await;
             self.drain.end(self.patience).await;
         };
@@ -75,14 +75,13 @@ impl RetirementTask {
 
 /// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
 /// starts within the login timeout.
-async fn settle(acceptor: &ClientAcceptor) {
+async fn settle(login: &LoginService) {
     let began = Instant::now();
     let mut quiet_since = began;
-    while quiet_since.elapsed() < SETTLE
-        && began.elapsed() < acceptor.limits.login_timeout() + SETTLE
+    while quiet_since.elapsed() < SETTLE && began.elapsed() < login.limits.login_timeout() + SETTLE
     {
         tokio::time::sleep(LOOK_EVERY).await;
-        if acceptor.logging_in() > 0 {
+        if login.logging_in() > 0 {
             quiet_since = Instant::now();
         }
     }

@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::task::JoinHandle;
-use writ_edge_postgres::wire::startup::CancelRequest;
+use writ_enforcement::CancelRequest;
 use writ_model::{Secret, Timestamp};
 
 use super::cancel_router::{CancelRequestOutcome, CancelRouter};
@@ -20,8 +20,8 @@ use super::predecessor::{HandoverDescriptors, TakeoverServer};
 use super::successor::{TakeoverOffer, begin, begin_as};
 use super::wire::{MESSAGE_BYTES_MAX, TakeoverConnection};
 use super::*;
-use crate::session::registry::testing::{reach, take_in};
-use crate::session::registry::{SessionEvent, SessionRegistry};
+use crate::open_sessions::registry::testing::{reach, take_in};
+use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 use crate::spool::directories::serve_from;
 
 const DEADLINE: Duration = Duration::from_secs(20);

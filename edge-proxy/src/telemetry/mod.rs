@@ -6,7 +6,6 @@
 //! outcome. It never holds SQL, values or error messages.
 
 mod export;
-pub(crate) mod health;
 mod login;
 pub mod metrics;
 mod session;

@@ -4,6 +4,7 @@
 //! Clients never see the credentials used here, and no error or `Debug` output contains them.
 
 mod auth;
+pub mod buffering;
 mod connection_counts;
 mod credential;
 mod error;

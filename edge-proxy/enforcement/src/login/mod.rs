@@ -2,3 +2,32 @@
 
 pub mod certificate;
 pub mod throttle;
+
+/// The method by which a client authenticated, as named in audit records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoginMethod {
+    /// A token sent as the password.
+    Token,
+    /// SCRAM-SHA-256.
+    Scram,
+    /// SCRAM-SHA-256 with channel binding.
+    ScramPlus,
+    /// An OAuth bearer token.
+    OauthBearer,
+    /// A client certificate in the TLS handshake.
+    Certificate,
+}
+
+impl LoginMethod {
+    /// The name in records and metrics.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Token => "token",
+            Self::Scram => "scram-sha-256",
+            Self::ScramPlus => "scram-sha-256-plus",
+            Self::OauthBearer => "oauthbearer",
+            Self::Certificate => "certificate",
+        }
+    }
+}

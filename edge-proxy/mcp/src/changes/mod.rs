@@ -24,8 +24,7 @@ use writ_model::{DurationMs, SessionChannel, SessionId, Timestamp};
 pub(crate) use self::handle::{ChangeKey, Handle};
 pub(crate) use self::state::ChangeState;
 use crate::Refusal;
-use crate::connection::{Connection, Failed};
-use crate::gateway::{Caller, Gateway, HeldRequest, RequestStage, SessionRequest};
+use crate::gateway::{Caller, Failed, Gateway, HeldRequest, RequestStage, SessionRequest};
 
 /// The time for which a result is kept, and for which the same call does not run again.
 const RESULT_KEPT: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -126,8 +125,7 @@ impl Changes {
         (database, sql): (&str, &str),
     ) -> ChangeState {
         let (channel, session) = (SessionChannel::ProposeChange, handle.session.clone());
-        let opening =
-            Connection::open(&self.gateway, caller, SessionRequest { database, channel, session });
+        let opening = self.gateway.connect(caller, SessionRequest { database, channel, session });
         let mut connection = match opening.await {
             Ok(connection) => connection,
             Err(refusal) => return ChangeState::NotRun(refusal),
@@ -135,22 +133,22 @@ impl Changes {
         if let Err(refusal) = self.save(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
-        let key = connection.key.clone();
+        let cancel = connection.cancel_handle();
         let cancelling = async {
             attempt.cancelled.cancelled().await;
             loop {
-                key.cancel();
+                cancel();
                 tokio::time::sleep(CANCEL_EVERY).await;
             }
         };
         let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
         let running = async {
-            match connection.run(sql, 0, on_held).await {
+            match connection.run(sql, 0, &on_held).await {
                 // The statement changed too many rows and was rolled back. Its next run is held.
                 Err(Failed::Rejected(it))
                     if !it.rule.is_empty() && it.next_step.starts_with(RUN_AGAIN_HINT) =>
                 {
-                    connection.run(sql, 0, on_held).await
+                    connection.run(sql, 0, &on_held).await
                 }
                 result => result,
             }

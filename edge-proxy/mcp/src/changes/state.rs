@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::Refusal;
-use crate::connection::Completed;
+use crate::gateway::Completed;
 use crate::gateway::{HeldRequest, RequestStage};
 use crate::output::ToolOutput;
 use crate::refusal::shortened;

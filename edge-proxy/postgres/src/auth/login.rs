@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, BytesMut};
 use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::login::LoginMethod;
 use writ_model::{PrincipalKind, sqlstate};
 
 use crate::auth::oauthbearer::OAUTHBEARER;
@@ -22,35 +23,6 @@ const SASL_CONTINUE: i32 = 11;
 const SASL_FINAL: i32 = 12;
 /// The length that marks an absent response.
 const NO_RESPONSE: i32 = -1;
-
-/// The method by which a client authenticated, as named in audit records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoginMethod {
-    /// A token sent as the password.
-    Token,
-    /// SCRAM-SHA-256.
-    Scram,
-    /// SCRAM-SHA-256 with channel binding.
-    ScramPlus,
-    /// An OAuth bearer token.
-    OauthBearer,
-    /// A client certificate in the TLS handshake.
-    Certificate,
-}
-
-impl LoginMethod {
-    /// The name in records and metrics.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Token => "token",
-            Self::Scram => "scram-sha-256",
-            Self::ScramPlus => "scram-sha-256-plus",
-            Self::OauthBearer => "oauthbearer",
-            Self::Certificate => "certificate",
-        }
-    }
-}
 
 /// The authentication request to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]

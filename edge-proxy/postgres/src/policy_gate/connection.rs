@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::OwnSessionPredicate;
 use writ_model::label::LabelText;
 use writ_model::{Denial, StatementFacts};
 use writ_sql::DefaultSearchPath;
 
-use super::{OwnSessionPredicate, PolicyGate};
+use super::PolicyGate;
 use crate::gate::{Gate, SessionNames};
 use crate::policy_gate::StatementEvaluator;
 

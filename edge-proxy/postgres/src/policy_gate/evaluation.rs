@@ -16,8 +16,7 @@ use super::role_calls::RoleCall;
 use super::{catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::PostgresDecision;
 use crate::policy_gate::StatementEvaluator;
-use crate::secrets;
-use crate::stop_session::StopRequest;
+use crate::{secrets, stop_session};
 
 impl StatementEvaluator {
     /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
@@ -71,10 +70,10 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Option<PostgresDecision> {
-        let (facts, sent, stops) = if let Some(stop) = StopRequest::read(text) {
+        let (facts, sent, stops) = if let Some(stop) = stop_session::read(text) {
             let is_own =
                 self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
-            (stop.facts(), stop.sent(is_own), Some(stop))
+            (stop_session::facts(stop), stop_session::sent(stop, is_own), Some(stop))
         } else if text == CATALOG_CALL {
             let sent = catalog_export::sent(self.authorization.actor(), &self.state, &self.names)?;
             (catalog_export::facts(), sent, None)

@@ -36,11 +36,13 @@ use local_catalog::SessionLocalCatalog;
 use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
-pub use state_source::{DatabaseStateSource, OwnSessionPredicate};
+pub use state_source::DatabaseStateSource;
 use writ_decision::simulation::CATALOG_CALL;
 use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
 pub use writ_decision::{hardening, override_bindings, sensitivity};
-use writ_enforcement::{Authorization, Budgets, ConnectingClient, DecisionVersion};
+use writ_enforcement::{
+    Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate,
+};
 use writ_model::config::LoginKind;
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::facts::OpaqueReason;

@@ -36,7 +36,3 @@ pub trait DatabaseStateSource: Send + Sync {
     /// Returns the detector for sensitive values in results, or `None` if results are not screened.
     fn detect(&self) -> Option<Arc<dyn ValueDetector>>;
 }
-
-/// A predicate that is true if a process id on this edge belongs to a session that the connected
-/// principal may stop.
-pub type OwnSessionPredicate = Box<dyn Fn(i32) -> bool + Send + Sync>;

@@ -1,6 +1,6 @@
 //! A read-only snapshot of a session's activity, for operators.
 
-use writ_model::{ApprovalId, Timestamp};
+use writ_enforcement::{ActivitySnapshot, SessionState};
 
 use super::Session;
 use super::pooling::lease::ConnectionLease;
@@ -9,43 +9,6 @@ use super::protocol::replies::TransactionStatus;
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
 use crate::session::protocol::replies::ReplyTracker;
-
-/// The current state of a session.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SessionState {
-    /// Idle, outside a transaction.
-    Idle,
-    /// Idle in a transaction.
-    InTransaction,
-    /// Idle in a failed transaction.
-    FailedTransaction,
-    /// A statement is running.
-    Running {
-        /// The time at which the statement was forwarded.
-        since: Timestamp,
-    },
-    /// A statement waits for an approval.
-    Held {
-        /// The id of the request, or `None` while it is being created.
-        request: Option<ApprovalId>,
-    },
-    /// A statement is waiting for its audit record to become durable (E6).
-    Recording,
-    /// The session is waiting for a pooled connection.
-    WaitingForConnection,
-}
-
-/// A snapshot of a session's activity.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActivitySnapshot {
-    /// The session's state.
-    pub doing: SessionState,
-    /// The number of statements decided in the session.
-    pub statements: u64,
-    /// The start of the running or waiting SQL, as recorded and without bind values. Empty if there
-    /// is no such statement or its SQL is redacted.
-    pub text: String,
-}
 
 impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.

@@ -16,7 +16,6 @@ mod pooling;
 mod protocol;
 mod running;
 
-pub use activity::{ActivitySnapshot, SessionState};
 use approval::pre_approval::ChangeTracker;
 pub use approval::settings::is_meaningful;
 use freshness::{CatalogReloadState, FreshnessTracker};

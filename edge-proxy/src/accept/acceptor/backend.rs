@@ -2,29 +2,22 @@
 
 use std::sync::Arc;
 
-use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_postgres::gate::DdlWatch;
 use writ_edge_postgres::gate::approval_support::ApprovalSupport;
 use writ_edge_postgres::policy_gate::PolicyGate;
-use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
 use writ_model::PrincipalId;
-use writ_model::config::{BEHIND_POOLER, LoginKind};
-use writ_model::sqlstate::{self, SqlState};
+use writ_model::config::LoginKind;
 
-use super::ClientRefusal;
 use crate::database::registry::DatabaseHandle;
+use crate::database::session_connection::{
+    LOGIN, ROLE, cannot_log_in, connect, no_connection, not_acting,
+};
 use crate::mask_key::MaskKey;
-use crate::session::buffered_peer::BufferedPeer;
+use crate::refusal::ClientRefusal;
 use crate::session::task::{PooledLink, UpstreamLink};
-use crate::upstream::pool::{AcquireError, QUEUE_WAIT_MAX, ServerGreeting};
-use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
-
-/// The startup parameter that sets the session's role.
-const ROLE: &str = "role";
-/// Names the kind of login and the version of its role in the parameters of a session that does not use the main login. It is part of a pool's key, so
-/// two logins never share a connection. The server gets the user name from the database entry.
-const LOGIN: &str = "user";
+use crate::upstream::UpstreamConnection;
+use crate::upstream::buffering::buffered_peer::BufferedPeer;
+use crate::upstream::pool::ServerGreeting;
 
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
@@ -63,64 +56,9 @@ pub(super) fn acts_as(
     }
 }
 
-fn cannot_log_in(served: &DatabaseHandle, login: LoginKind, reason: &str) -> ClientRefusal {
-    tracing::warn!(
-        database = served.database().name.as_str(),
-        reason,
-        "the {} cannot log in",
-        login.as_str()
-    );
-    unusable_role(served, login, "cannot log in")
-}
-
-/// Returns the error for a session whose limited role has a `problem`. There is no fallback to the main login.
-fn unusable_role(served: &DatabaseHandle, login: LoginKind, problem: &str) -> ClientRefusal {
-    let (database, login) = (served.database().name.as_str(), login.as_str());
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!(
-            "this session must use the {login} of the database {database}, and that role {problem}"
-        ),
-        format!(
-            "ask an administrator to run `writ databases harden {database} --check`, or to check the edge's log"
-        ),
-    )
-}
-
 /// Returns the startup parameters with which a session of the writer role connects to the main login.
 pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(String, String)> {
     parameters.iter().filter(|(name, _)| name != LOGIN).cloned().collect()
-}
-
-/// Returns the error for a database whose catalog has not been loaded yet.
-pub(super) fn not_ready(served: &DatabaseHandle) -> ClientRefusal {
-    let database = served.database().name.as_str();
-    if !served.watch().is_behind_pooler() {
-        return unreachable(database);
-    }
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be served: {BEHIND_POOLER}"),
-        "ask an administrator to add the database again with the address of PostgreSQL itself",
-    )
-}
-
-fn unreachable(database: &str) -> ClientRefusal {
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be reached from this edge"),
-        "try again in a moment; the database owner or an operator can find the cause in the edge's log",
-    )
-}
-
-/// Logs and returns the error for a session that cannot assume its role.
-fn not_acting(database: &str, reason: &str) -> ClientRefusal {
-    tracing::warn!(database, reason, "a session could not act as its role");
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} does not let this session act as its role: {reason}"),
-        "ask the database owner to create the role and grant it to the edge's login role",
-    )
 }
 
 /// Opens the session's own database connection or, with transaction pooling, gets its pool key and
@@ -149,91 +87,4 @@ pub(super) async fn link(
         }
     };
     Ok((UpstreamLink::Shared(PooledLink::new(key, Arc::clone(&greeting.parameters))), greeting))
-}
-
-/// Returns the error for a session that could not get a pooled connection.
-pub(crate) fn no_connection(
-    served: &DatabaseHandle,
-    error: AcquireError<ClientRefusal>,
-) -> ClientRefusal {
-    let database = &served.database().name;
-    match error {
-        AcquireError::Connect(refused) => refused,
-        AcquireError::Busy => ClientRefusal::new(
-            SqlState("53300"),
-            format!(
-                "no connection to {database} became free in {} s: all pooled connections available to this principal are in use",
-                QUEUE_WAIT_MAX.as_secs()
-            ),
-            "keep transactions shorter, or enlarge the pool with `writ databases add --connections-max`",
-        ),
-    }
-}
-
-/// Opens a database connection, and queries the settings that determine how names resolve in it.
-pub(crate) async fn connect(
-    served: &DatabaseHandle,
-    parameters: &[(String, String)],
-) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
-    let name = served.database().name.as_str();
-    let failed = |reason: String| {
-        tracing::warn!(database = name, %reason, "could not connect a session to the database");
-        unreachable(name)
-    };
-    let is_named = |kind: &LoginKind| {
-        parameters.iter().any(|(name, value)| name == LOGIN && value.starts_with(kind.as_str()))
-    };
-    let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
-    let target = served
-        .session_target(login)
-        .ok_or_else(|| unusable_role(served, login, "is not configured"))?;
-    let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
-        .await
-        .map_err(|e| match e {
-            ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
-                not_acting(name, &server.to_string())
-            }
-            // The server rejected the value of one of the client's startup parameters.
-            ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
-                ClientRefusal::new(
-                    SqlState("22023"),
-                    server.message,
-                    "correct or remove the startup parameter",
-                )
-            }
-            error if login != LoginKind::Main && error.is_everywhere() => {
-                cannot_log_in(served, login, &error.to_string())
-            }
-            other => failed(other.to_string()),
-        })?;
-    if login != LoginKind::Main {
-        // E9: the edge checks the privileges of the configured role only.
-        if let Some((_, user)) = upstream.parameters.iter().find(|(name, user)| {
-            name == "session_authorization" && !target.database.logs_in_as(user)
-        }) {
-            return Err(cannot_log_in(
-                served,
-                login,
-                &format!(
-                    "its secret names the user {user}; only the main login can have alternating users"
-                ),
-            ));
-        }
-        let faults = upstream.query(&faults_query()).await.map_err(|e| failed(e.to_string()))?;
-        if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
-            let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());
-            let (what, _) = RoleFault { kind, object }.describe();
-            upstream.close().await;
-            return Err(unusable_role(
-                served,
-                login,
-                &format!("{what}, so it would not protect masked columns"),
-            ));
-        }
-    }
-    let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
-    let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
-    let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
-    let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
-    Ok((upstream, names.into()))
 }

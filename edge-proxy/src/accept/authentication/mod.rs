@@ -6,32 +6,30 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::PresentedCredential;
-pub use identity::VerifiedIdentity;
-pub(crate) use identity::client_cas;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_postgres::auth::login::{self, AuthenticationRequest, LoginMethod, SaslInitial};
+use writ_edge_postgres::auth::login::{self, AuthenticationRequest, SaslInitial};
 use writ_edge_postgres::auth::oauthbearer;
 use writ_edge_postgres::auth::scram::{
     ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
 };
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::login::LoginMethod;
 use writ_enforcement::login::throttle::{LoginFailureKind, LoginThrottle, LoginVerdict, WAIT};
 use writ_model::config::{ActorError, EdgeConfig};
-use writ_model::login::{LoginOptions, OauthIssuer};
+use writ_model::login::OauthIssuer;
 use writ_model::password::KEY_BYTES;
 use writ_model::{Actor, PrincipalId, Secret, sqlstate};
 use writ_node::Clock;
 use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
-use crate::accept::acceptor::{ClientRefusal, no_configuration};
-use crate::accept::client_certificates;
-use crate::accept::handshake::ClientStream;
+use crate::identity::verified::{PresentedCredential, VerifiedIdentity};
+use crate::identity::{CurrentConfigFn, client_certificates, logins};
+use crate::refusal::{ClientRefusal, no_configuration};
+use crate::stream::ClientStream;
 use crate::telemetry::metrics::EdgeMetrics;
 
-mod identity;
 #[cfg(test)]
 mod tests;
 
@@ -66,11 +64,6 @@ pub struct Authenticator {
 /// Fills a buffer with cryptographically secure random bytes.
 type RandomFill = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// Returns the current configuration. Call it at each use, and never keep the result while waiting
-/// for a client: credentials must be checked against the configuration at the time that they arrive
-/// (C6).
-pub(crate) type CurrentConfigFn<'a> = &'a (dyn Fn() -> Option<Arc<EdgeConfig>> + Sync);
-
 /// The authentication exchange with one client.
 struct AuthExchange<'a> {
     by: &'a Authenticator,
@@ -82,10 +75,6 @@ struct AuthExchange<'a> {
     link: &'a ChannelBindingData,
     /// The client's IP address.
     address: IpAddr,
-}
-
-fn logins(config: &EdgeConfig) -> Option<&LoginOptions> {
-    config.environment.as_ref().map(|environment| &environment.logins)
 }
 
 /// Returns true if the environment accepts client certificates.

@@ -8,15 +8,14 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 use writ_edge_postgres::wire::startup::{
-    CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation,
-    TLS_ACCEPTED, is_alpn_ours, is_direct_tls,
+    ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation, TLS_ACCEPTED,
+    is_alpn_ours, is_direct_tls,
 };
 use writ_edge_postgres::wire::write::DiagnosticFrame;
-use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::{CancelRequest, DiagnosticMessage};
 
-use crate::stream::MaybeTls;
+use crate::stream::ClientStream;
 
 #[cfg(test)]
 mod tests;
@@ -25,9 +24,6 @@ mod tests;
 const LEFTOVER_BYTES_MAX: u64 = 64 * 1024;
 /// Time that a refused client gets to finish sending and close the connection.
 const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
-
-/// A client connection. Plaintext is accepted only if the configuration allows it.
-pub type ClientStream = MaybeTls<TlsStream<TcpStream>>;
 
 /// The result of the startup handshake.
 pub enum HandshakeOutcome {

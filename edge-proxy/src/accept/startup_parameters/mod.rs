@@ -6,7 +6,7 @@ use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
 use writ_model::{PrincipalId, SessionId, sqlstate};
 
-use crate::accept::acceptor::ClientRefusal;
+use crate::refusal::ClientRefusal;
 
 /// Startup parameters that are forwarded even though some affect how names resolve or how SQL is
 /// read. The edge queries the server for their effective values. Settings that any session may SET

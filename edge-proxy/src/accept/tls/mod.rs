@@ -12,7 +12,7 @@ use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_edge_postgres::wire::startup::ALPN;
 use writ_node::NodeIdentity;
 
-use crate::accept::client_certificates::DeferredCertVerifier;
+use crate::identity::client_certificates::DeferredCertVerifier;
 use crate::upstream::end_point;
 
 /// The TLS acceptors for one server certificate.

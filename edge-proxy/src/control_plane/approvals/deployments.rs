@@ -22,9 +22,9 @@ use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
 use super::{ApprovalClient, RETRY, answer};
-use crate::accept::acceptor::connect;
 use crate::database::APPLICATION_NAME;
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
+use crate::database::session_connection::connect;
 use crate::upstream::UpstreamConnection;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);

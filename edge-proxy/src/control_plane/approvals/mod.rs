@@ -17,8 +17,8 @@ use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
 use crate::control_plane::row_estimates::InFlightEstimates;
-use crate::session::mailbox::EventSender;
-use crate::session::registry::SessionEvent;
+use crate::open_sessions::mailbox::EventSender;
+use crate::open_sessions::registry::SessionEvent;
 
 pub(crate) mod deployments;
 mod request;

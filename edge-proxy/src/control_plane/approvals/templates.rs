@@ -8,28 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use writ_edge_postgres::policy_gate::{DatabaseStateSource, is_template_intact};
-use writ_enforcement::ApprovedTemplate;
-use writ_model::{ApprovalId, Catalog, Timestamp};
+use writ_model::{ApprovalId, Catalog};
 use writ_proto::v1;
 
 use super::{ApprovalClient, call};
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// Converts a template from protobuf. Returns `None` if this version cannot parse it.
-pub(crate) fn approved_template(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
-    let v1::ApprovedTemplate { id, database, sql, template, usable_until_micros } = wire;
-    let (id, database, terms) =
-        (id.parse().ok()?, database.parse().ok()?, template?.try_into().ok()?);
-    Some(ApprovedTemplate {
-        id,
-        database,
-        sql,
-        terms,
-        usable_until: Timestamp(usable_until_micros),
-    })
-}
 
 fn catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
     database.state().map(|state| Arc::clone(&state.catalog))

@@ -10,7 +10,7 @@ use tonic::{Request, Response};
 use v1::edge_service_server::{EdgeService, EdgeServiceServer};
 
 use super::*;
-use crate::session::mailbox::{EventReceiver, mailbox};
+use crate::open_sessions::mailbox::{EventReceiver, mailbox};
 
 /// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);

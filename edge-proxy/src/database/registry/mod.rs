@@ -30,7 +30,6 @@ use writ_policy::Policies;
 use writ_proto::v1;
 
 use self::limited_logins::LimitedLogins;
-use crate::control_plane::approvals::templates::approved_template;
 use crate::database::ddl_tracker::DdlTracker;
 use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
@@ -576,4 +575,18 @@ impl DatabaseStateSource for DatabaseHandle {
     fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
         Some(Arc::clone(&self.detect))
     }
+}
+
+/// Converts a template from protobuf. Returns `None` if this version cannot parse it.
+pub(crate) fn approved_template(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
+    let v1::ApprovedTemplate { id, database, sql, template, usable_until_micros } = wire;
+    let (id, database, terms) =
+        (id.parse().ok()?, database.parse().ok()?, template?.try_into().ok()?);
+    Some(ApprovedTemplate {
+        id,
+        database,
+        sql,
+        terms,
+        usable_until: Timestamp(usable_until_micros),
+    })
 }

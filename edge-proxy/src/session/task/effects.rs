@@ -3,23 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use writ_edge_postgres::{Effect, StepContext, closing};
 use writ_enforcement::{DiagnosticMessage, EndReason};
-use writ_model::{Timestamp, sqlstate};
 
-use super::{PooledLink, SessionTask, UpstreamLink, time_limits};
+use super::{PooledLink, SessionTask, UpstreamLink};
 use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
-use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
-use crate::session::registry::{ActivityReport, SessionEvent};
+use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
+use crate::open_sessions::registry::SessionEvent;
+use crate::supervision::{DRAINED, shutdown};
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
-
-/// Returns the error for a session that the edge ends.
-pub(crate) fn shutdown(reason: String) -> DiagnosticMessage {
-    DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
-}
 
 impl SessionTask {
     /// Asks the server to stop the running statement and any change that is queued behind it.
@@ -33,9 +27,9 @@ impl SessionTask {
 
     /// Closes the session if its running statement has lost its access.
     fn recheck(&mut self) {
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        if self.closing.is_none()
+        if self.supervisor.closing.is_none()
             && let Some(reason) = writ_edge_postgres::lost_access(&mut self.session, &mut cx)
         {
             self.close(shutdown(reason), EndReason::Revoked);
@@ -44,14 +38,14 @@ impl SessionTask {
 
     /// Cancels the running statement (C4), and ends the session as soon as that statement's outcome is known (E10).
     pub(crate) fn close(&mut self, message: DiagnosticMessage, reason: EndReason) {
-        if self.closing.replace(Box::new((message, reason))).is_some() {
+        if self.supervisor.closing.replace(Box::new((message, reason))).is_some() {
             return;
         }
         self.cancel_running();
         // Waiting must not let a statement start.
         if closing::may_commit(&self.session) && self.outbox.to_upstream().is_empty() {
             // A deployment's backend that does not answer is terminated after half of this time.
-            self.send_after(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
+            self.supervisor.send_after(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
         } else {
             self.finish_closing();
         }
@@ -59,24 +53,15 @@ impl SessionTask {
 
     /// Ends the session now, if it is closing.
     pub(super) fn finish_closing(&mut self) {
-        let Some((message, reason)) = self.closing.as_deref() else { return };
-        let now = (self.shared.clock)();
+        let Some((message, reason)) = self.supervisor.closing.as_deref() else { return };
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         self.session.end_saying(message, *reason, &mut cx);
     }
 
-    fn send_after(&self, delay: Duration, event: SessionEvent) {
-        let events = self.events.clone();
-        self.shared.background.spawn(async move {
-            tokio::time::sleep(delay).await;
-            // Sending fails only if the session has ended.
-            let _ = events.send(event);
-        });
-    }
-
     /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match event {
             SessionEvent::Cancel(done) => {
@@ -88,7 +73,12 @@ impl SessionTask {
             SessionEvent::DryRun(number, result) => {
                 self.session.on_dry_run(number, *result, &mut cx)
             }
-            SessionEvent::TimeLimit => time_limits::check(self, now),
+            SessionEvent::TimeLimit => {
+                let state = self.session.activity(0).doing;
+                if let Some((message, reason)) = self.supervisor.check_time_limits(&state, now) {
+                    self.close(message, reason);
+                }
+            }
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),
@@ -99,78 +89,60 @@ impl SessionTask {
                 self.close(shutdown(text.to_owned()), EndReason::Revoked);
             }
             SessionEvent::Killed(killed) => {
-                let mut message = DiagnosticMessage::fatal(
-                    sqlstate::ADMIN_SHUTDOWN,
-                    format!("this session was ended by {}: {}", killed.by, killed.reason),
-                    killed.next_step,
-                );
-                message.detail =
-                    killed.event.map(|event| format!("event={event}")).unwrap_or_default();
+                let message = self.supervisor.on_killed(killed);
                 self.close(message, EndReason::Killed);
-                self.killed = Some(killed);
             }
-            SessionEvent::Describe(answers) => self.describe(&answers),
+            SessionEvent::Describe(answers) => {
+                let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
+                self.supervisor.describe(self.session.id().clone(), activity, &answers);
+            }
             SessionEvent::Recheck => match writ_edge_postgres::write_grace(&self.session, now) {
-                Some(grace) => {
-                    self.send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded)
-                }
+                Some(grace) => self
+                    .supervisor
+                    .send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded),
                 None => self.recheck(),
             },
             SessionEvent::GraceEnded => self.recheck(),
-            SessionEvent::Drain => self.draining = true,
-            SessionEvent::Resume => self.draining = false,
-            SessionEvent::Kill if self.closing.is_some() => {
+            SessionEvent::Drain => self.supervisor.draining = true,
+            SessionEvent::Resume => self.supervisor.draining = false,
+            SessionEvent::Kill if self.supervisor.closing.is_some() => {
                 // Code can ignore a cancel request.
                 self.terminate_upstream();
                 self.finish_closing();
             }
-            SessionEvent::Kill => {
-                self.close(shutdown(super::DRAINED.to_owned()), EndReason::Drained)
-            }
+            SessionEvent::Kill => self.close(shutdown(DRAINED.to_owned()), EndReason::Drained),
         }
-    }
-
-    /// Replies with the session's current activity.
-    fn describe(&self, answers: &mpsc::UnboundedSender<ActivityReport>) {
-        let held_since = self.held.map(|since| {
-            let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
-            Timestamp((self.shared.clock)().0.saturating_sub(micros))
-        });
-        let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
-        // The requester may have timed out.
-        let session = self.session.id().clone();
-        let _ = answers.send(ActivityReport { session, activity, held_since });
     }
 
     /// Executes one effect.
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Sync(_) => self.shared.spool.request_sync(),
+            Effect::Sync(_) => self.supervisor.shared.spool.request_sync(),
             Effect::Acquire => self.acquire(),
             Effect::StopAcquiring => self.stop_acquiring(),
             Effect::ConnectMainLogin => self.connect_main_login(),
             Effect::ReturnToWriter => self.return_to_writer(),
-            Effect::Wake { at, refused } => self.wake_at(at, refused),
+            Effect::Wake { at, refused } => self.supervisor.wake_at(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
             Effect::DryRun(request) => self.dry_run(request),
             Effect::UseGrant { number, id, digest, epoch } => {
-                self.use_grant(number, id, digest, epoch)
+                self.supervisor.use_grant(number, id, digest, epoch)
             }
-            Effect::CancelApproval { reason, .. } => self.give_up_approval(reason),
+            Effect::CancelApproval { reason, .. } => self.supervisor.give_up_approval(reason),
             Effect::Estimate { search_path, text, parameters } => {
                 self.estimate(search_path, text, parameters)
             }
             Effect::CancelUpstream => {
-                let events = self.events.clone();
+                let events = self.supervisor.events.clone();
                 // Sending fails only if the session has ended.
                 self.cancel_upstream(move || {
                     let _ = events.send(SessionEvent::CancelSent);
                 });
             }
             Effect::Stop(stop) => {
-                let now = (self.shared.clock)();
+                let now = self.supervisor.now();
                 let principal = &self.session.profile().principal;
-                if !self.shared.sessions.stop(principal, stop, now) {
+                if !self.supervisor.shared.sessions.stop(principal, stop, now) {
                     let mut cx =
                         StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                     self.session.on_nobody_stopped(stop.process_id, &mut cx);
@@ -180,8 +152,8 @@ impl SessionTask {
             Effect::Redefined => self.redefining = None,
             Effect::RefreshDatabase => {
                 let served = Arc::clone(&self.served);
-                let events = self.events.clone();
-                self.shared.background.spawn(async move {
+                let events = self.supervisor.events.clone();
+                self.supervisor.shared.background.spawn(async move {
                     let _ = events.send(match served.refresh().await {
                         true => SessionEvent::DatabaseFresh,
                         false => SessionEvent::DatabaseUnread,
@@ -189,8 +161,8 @@ impl SessionTask {
                 });
             }
             Effect::End(reason) => {
-                self.end = Some(reason);
-                let now = (self.shared.clock)();
+                self.supervisor.end = Some(reason);
+                let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.note_unrun(&self.client.inbox, &mut cx);
             }
@@ -201,8 +173,9 @@ impl SessionTask {
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login();
-        let (events, principal) = (self.events.clone(), self.session.profile().principal.clone());
-        self.shared.background.spawn(async move {
+        let (events, principal) =
+            (self.supervisor.events.clone(), self.session.profile().principal.clone());
+        self.supervisor.shared.background.spawn(async move {
             let rows = async {
                 let request = EstimateRequest {
                     search_path: &search_path,
@@ -232,7 +205,7 @@ impl SessionTask {
         let (served, login) = (Arc::clone(&self.served), self.session.gate_mut().login());
         let Some((key, hold)) = self.backend() else { return };
         hold.iter().for_each(CancelInFlight::lost);
-        self.shared.background.spawn(async move {
+        self.supervisor.shared.background.spawn(async move {
             let target = served.session_target(login).unwrap_or_else(|| served.target());
             let terminated = Box::pin(crate::upstream::terminate(target, &key)).await;
             if let Err(reason) = terminated.and(crate::upstream::cancel(target, &key).await) {
@@ -246,7 +219,7 @@ impl SessionTask {
     fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
         let served = Arc::clone(&self.served);
         let Some((key, hold)) = self.backend() else { return then() };
-        self.shared.background.spawn(async move {
+        self.supervisor.shared.background.spawn(async move {
             // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
             let asked = crate::upstream::cancel(served.target(), &key).await;

@@ -3,49 +3,38 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
-use tokio::runtime::Handle;
 use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_edge_postgres::{Outbox, Session, StepContext, closing};
-use writ_enforcement::{DiagnosticMessage, EndReason};
+use writ_enforcement::EndReason;
 use writ_model::sqlstate;
-use writ_node::Clock;
 
-use crate::accept::acceptor::ClientRefusal;
-use crate::accept::handshake::ClientStream;
-use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
 use crate::database::ddl_tracker::DdlGuard;
 use crate::database::dry_run::SharedDryRun;
 use crate::database::registry::DatabaseHandle;
-use crate::limits::BufferShare;
-use crate::session::buffer_pool::lend;
-use crate::session::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
-use crate::session::mailbox::{EventReceiver, EventSender};
+use crate::open_sessions::registry::SessionEvent;
+use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
-use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice};
-use crate::spool::Spool;
 use crate::spool::journal::SpoolJournal;
+use crate::stream::ClientStream;
+use crate::supervision::{DRAINED, SessionSummary, SessionSupervisor};
 use crate::telemetry::SessionWaits;
-use crate::telemetry::metrics::EdgeMetrics;
+use crate::upstream::buffering::buffer_pool::lend;
+use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
 use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
 
 pub(crate) mod effects;
-pub(crate) mod time_limits;
 
 /// Timeout for writing the final bytes to the client or the server.
 const FAREWELL: Duration = Duration::from_secs(5);
 /// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
 /// be reading.
 const FAREWELL_REVOKED: Duration = Duration::from_millis(100);
-
-/// The error message for a session that ends because of a drain or shutdown.
-const DRAINED: &str =
-    "terminating connection because this edge is being drained or is shutting down";
 
 /// The inputs for building a `SessionTask`.
 pub struct SessionTaskParts {
@@ -59,30 +48,6 @@ pub struct SessionTaskParts {
     pub main_login: Option<Box<MainLoginLink>>,
     /// The database.
     pub served: Arc<DatabaseHandle>,
-    /// The session's mailbox.
-    pub events: (EventSender, EventReceiver),
-    /// The session's share of the edge's buffer budget.
-    pub buffers: BufferShare,
-}
-
-/// The services that all sessions share.
-#[derive(Clone)]
-pub struct SessionServices {
-    /// Writes audit records.
-    pub journal: SpoolJournal,
-    /// Stores audit records on disk.
-    pub spool: Spool,
-    /// The client for approval requests.
-    pub approvals: ApprovalClient,
-    /// The registry of open sessions.
-    pub sessions: Arc<SessionRegistry>,
-    /// The edge's metrics.
-    pub metrics: Arc<EdgeMetrics>,
-    /// The clock.
-    pub clock: Clock,
-    /// The runtime for a session's background tasks, which must not occupy the thread that it
-    /// shares with other sessions.
-    pub background: Handle,
 }
 
 /// The connection to the server.
@@ -151,47 +116,20 @@ pub(crate) struct SessionTask {
     pub(crate) link: UpstreamLink,
     pub(crate) main_login: Option<Box<MainLoginLink>>,
     pub(crate) outbox: Outbox,
-    pub(crate) shared: Arc<SessionServices>,
+    pub(crate) supervisor: SessionSupervisor,
     pub(crate) served: Arc<DatabaseHandle>,
-    pub(crate) events: EventSender,
-    incoming: EventReceiver,
     pub(crate) journal: SpoolJournal,
-    pub(crate) asking: Option<Box<ApprovalHandle>>,
     /// Keeps the held statement's dry run available to other sessions.
     pub(crate) dry_run: Option<SharedDryRun>,
-    draining: bool,
-    /// The end of a session that waits for the outcome of its last statement.
-    closing: Option<Box<(DiagnosticMessage, EndReason)>>,
-    pub(crate) held: Option<Instant>,
-    pub(crate) buffers: BufferShare,
-    end: Option<EndReason>,
-    killed: Option<Arc<TerminationNotice>>,
     /// Held while a transaction of this session that ran DDL is ending.
     redefining: Option<DdlGuard>,
-    timer: Option<Box<time_limits::SessionTimer>>,
-}
-
-/// The summary of a finished session.
-pub(crate) struct SessionSummary {
-    /// The reason that the session ended, as written to its audit record.
-    pub(crate) reason: String,
-    /// The number of statements that were decided in the session.
-    pub(crate) statements: u64,
 }
 
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
-    pub(crate) fn new(parts: SessionTaskParts, shared: Arc<SessionServices>) -> Box<Self> {
-        let SessionTaskParts {
-            session,
-            client,
-            link,
-            main_login,
-            served,
-            events: (events, incoming),
-            buffers,
-        } = parts;
-        let mut journal = shared.journal.of_session(session.profile());
+    pub(crate) fn new(parts: SessionTaskParts, supervisor: SessionSupervisor) -> Box<Self> {
+        let SessionTaskParts { session, client, link, main_login, served } = parts;
+        let mut journal = supervisor.shared.journal.of_session(session.profile());
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.at_server(&served.database().dbname, &cancel_key.server);
         }
@@ -201,36 +139,22 @@ impl SessionTask {
             link,
             main_login,
             outbox: Outbox::default(),
-            shared,
+            supervisor,
             served,
-            events,
-            incoming,
             journal,
-            asking: None,
             dry_run: None,
-            draining: false,
-            closing: None,
-            held: None,
-            buffers,
-            end: None,
-            killed: None,
             redefining: None,
-            timer: None,
         })
     }
 
     /// Runs the session until it ends.
     pub(crate) async fn run(mut self: Box<Self>) -> SessionSummary {
-        while self.end.is_none() {
+        while self.supervisor.end.is_none() {
             self.turn().await;
         }
+        let summary = self.supervisor.finish(self.session.statement_count());
         Box::pin(self.farewell()).await;
-        let end = self.end.unwrap_or(EndReason::ClientGone);
-        let reason = match &self.killed {
-            Some(killed) if end == EndReason::Killed => killed.to_string(),
-            _ => end.as_str().to_owned(),
-        };
-        SessionSummary { reason, statements: self.session.statement_count() }
+        summary
     }
 
     /// Waits for one event and handles it.
@@ -238,7 +162,7 @@ impl SessionTask {
         match self.something().await {
             SessionWakeup::Io(Ok(())) => {}
             SessionWakeup::Io(Err(FailedPeer::Client)) => {
-                let now = (self.shared.clock)();
+                let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.on_client_closed(&mut cx);
             }
@@ -262,7 +186,7 @@ impl SessionTask {
         std::future::poll_fn(move |cx| {
             // Check the mailbox first. A busy session always has I/O ready, which must not delay a
             // revocation.
-            if let Some(event) = self.incoming.try_recv() {
+            if let Some(event) = self.supervisor.incoming.try_recv() {
                 return Poll::Ready(SessionWakeup::Event(event));
             }
             if let Poll::Ready(acquired) = self.link.poll_acquired(cx) {
@@ -275,7 +199,7 @@ impl SessionTask {
             }
             // E6
             if let Some(seq) = recorded
-                && let Poll::Ready(durable) = self.shared.spool.poll_durable(seq, cx)
+                && let Poll::Ready(durable) = self.supervisor.shared.spool.poll_durable(seq, cx)
             {
                 let never = SessionWakeup::Event(SessionEvent::Kill);
                 return Poll::Ready(durable.map_or(never, SessionWakeup::Durable));
@@ -285,7 +209,7 @@ impl SessionTask {
             {
                 return Poll::Ready(SessionWakeup::Io(io));
             }
-            self.incoming.poll_recv(cx).map(SessionWakeup::Event)
+            self.supervisor.incoming.poll_recv(cx).map(SessionWakeup::Event)
         })
     }
 
@@ -294,7 +218,7 @@ impl SessionTask {
     fn process_replies(&mut self, now: writ_model::Timestamp) -> usize {
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let (used, is_done) = self.link.side().map_or((0, true), |side| {
-            let (used, is_done) = match self.closing {
+            let (used, is_done) = match self.supervisor.closing {
                 None => (self.session.on_upstream(&side.inbox, &mut cx), false),
                 Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx),
             };
@@ -311,7 +235,7 @@ impl SessionTask {
     /// progress.
     fn work(&mut self) {
         let before = self.session.statement_count();
-        let now = (self.shared.clock)();
+        let now = self.supervisor.now();
         lend(&mut self.outbox.to_client);
         lend(self.outbox.to_upstream());
         loop {
@@ -320,7 +244,7 @@ impl SessionTask {
                 self.give_way();
             }
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-            let from_client = if self.closing.is_some() {
+            let from_client = if self.supervisor.closing.is_some() {
                 0
             } else {
                 self.session.on_client(&self.client.inbox, &mut cx)
@@ -339,10 +263,10 @@ impl SessionTask {
             for effect in effects {
                 self.carry_out(effect);
             }
-            if idle || self.end.is_some() {
+            if idle || self.supervisor.end.is_some() {
                 break;
             }
-            self.timer.iter_mut().for_each(|it| it.active_at = now);
+            self.supervisor.note_activity(now);
         }
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.keeps_answer() && self.session.ended().is_none();
@@ -350,7 +274,7 @@ impl SessionTask {
             self.session.on_upstream_closed(&mut cx);
         } else if self.client.eof && self.session.ended().is_none() {
             self.session.on_client_eof(&mut cx);
-        } else if self.draining && self.session.is_idle() {
+        } else if self.supervisor.draining && self.session.is_idle() {
             self.session.end_with(sqlstate::ADMIN_SHUTDOWN, DRAINED, EndReason::Drained, &mut cx);
         }
         for effect in std::mem::take(&mut self.outbox.effects) {
@@ -362,11 +286,13 @@ impl SessionTask {
         self.release();
         let screened = std::mem::take(&mut self.outbox.values_screened);
         if screened > 0 {
-            self.shared.metrics.values_screened.add(screened);
+            self.supervisor.shared.metrics.values_screened.add(screened);
         }
-        self.note_held();
+        let is_held = self.session.is_held();
+        self.dry_run.take_if(|_| !is_held);
+        self.supervisor.note_held(is_held, |number| self.session.runs_approved(number));
         if self.session.statement_count() > before {
-            let took = (self.shared.clock)().0.saturating_sub(now.0);
+            let took = self.supervisor.now().0.saturating_sub(now.0);
             self.journal.class().decide.observe_us(u64::try_from(took).unwrap_or(0));
         }
         if let Some(trace) = self.journal.trace() {
@@ -376,9 +302,6 @@ impl SessionTask {
 
     /// Flushes the remaining output to the client, and sends Terminate to the server.
     async fn farewell(&mut self) {
-        if self.held.take().is_some() {
-            self.shared.metrics.held.add(-1);
-        }
         self.release();
         let last = self.outbox.to_client.split();
         let client = &mut self.client.stream;
@@ -386,7 +309,8 @@ impl SessionTask {
             client.write_all(&last).await?;
             client.shutdown().await
         };
-        let thrown_out = matches!(self.end, Some(EndReason::Revoked | EndReason::Killed));
+        let thrown_out =
+            matches!(self.supervisor.end, Some(EndReason::Revoked | EndReason::Killed));
         let patience = if thrown_out { FAREWELL_REVOKED } else { FAREWELL };
         let told = tokio::time::timeout(patience, told);
         let parted = self.link.terminate();

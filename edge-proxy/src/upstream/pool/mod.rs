@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
+use permit_queue::{PermitCount, PermitQueue};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
@@ -20,14 +21,12 @@ use writ_edge_postgres::{BackendStatements, SessionNames};
 use writ_model::PrincipalId;
 use writ_model::config::Database;
 
-use crate::session::buffered_peer::BufferedPeer;
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::thread_number;
+use crate::upstream::buffering::buffered_peer::BufferedPeer;
 use crate::upstream::{CancelKey, UpstreamConnection, UpstreamStream};
 
 mod permit_queue;
-
-use permit_queue::{PermitCount, PermitQueue};
 
 /// Maximum time that a session waits for a connection.
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, BytesMut};
-use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::{CancelRequest, DiagnosticMessage};
 use writ_model::{Secret, sqlstate};
 
 use crate::wire::frame::{take_array, take_cstr};
@@ -136,15 +136,6 @@ impl StartupMessage {
         });
         Some(out)
     }
-}
-
-/// A CancelRequest. The key alone authorizes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CancelRequest {
-    /// The session's process id from BackendKeyData.
-    pub process_id: i32,
-    /// The session's cancel key. Its length is within [`CANCEL_KEY_BYTES`].
-    pub key: Secret<Vec<u8>>,
 }
 
 /// The next action for a connection that is starting.

@@ -1,7 +1,7 @@
 //! Tests the SQL text in audit records: literals are recorded only where bind values would be.
 
-use writ_edge_postgres::StopRequest;
 use writ_edge_testkit::gates::*;
+use writ_enforcement::StopRequest;
 
 fn recorded(gate: &mut PolicyGate, text: &str) -> Option<String> {
     gate.rule(text.as_bytes(), NOW).profile.clear_text().map(str::to_owned)

@@ -3,9 +3,8 @@
 
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_edge_postgres::{ActivitySnapshot, SessionState};
 use writ_edge_testkit::rig::*;
-use writ_enforcement::{ApprovalUpdate, EndReason};
+use writ_enforcement::{ActivitySnapshot, ApprovalUpdate, EndReason, SessionState};
 use writ_model::sqlstate::ADMIN_SHUTDOWN;
 use writ_model::{DurationMs, Epoch, Timestamp};
 

@@ -8,10 +8,10 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use writ_edge_postgres::Outbox;
 
-use crate::accept::handshake::ClientStream;
-use crate::session::buffer_pool::{SPARE_BYTES, lend, take_back};
-use crate::session::read_batching::ReadBatching;
+use crate::stream::ClientStream;
 use crate::upstream::UpstreamStream;
+use crate::upstream::buffering::buffer_pool::{SPARE_BYTES, lend, take_back};
+use crate::upstream::buffering::read_batching::ReadBatching;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.
 const BACKLOG_BYTES_MAX: usize = 256 * 1024;

@@ -7,26 +7,24 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::RecordedDelegation;
 use writ_audit::record::DELEGATION_VERSION;
-use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_enforcement::ConnectingClient;
 use writ_model::{
     AuthenticationFacts, DelegatedContext, Delegation, PrincipalId, SessionChannel, SessionId,
     sqlstate,
 };
 
-use super::{ClientAcceptor, ClientRefusal};
-use crate::accept::authentication::VerifiedIdentity;
 use crate::control_plane::approvals::deployments::FollowedDeployment;
 use crate::database::registry::DatabaseHandle;
-use crate::session::mailbox::EventSender;
-use crate::session::registry::{SessionEvent, TerminationNotice};
+use crate::identity::verified::VerifiedIdentity;
+use crate::login::LoginService;
+use crate::open_sessions::mailbox::EventSender;
+use crate::open_sessions::registry::{SessionEvent, TerminationNotice};
+use crate::refusal::ClientRefusal;
 
 /// The facts about a new session that the edge knows without asking the client.
 pub(crate) struct ClientOrigin {
     /// The client's address. For an MCP call, it is that of the HTTP client.
     pub(crate) address: SocketAddr,
-    /// The connection's channel binding data.
-    pub(crate) bound_to: ChannelBindingData,
     /// True if the client's own connection uses TLS.
     pub(crate) is_tls: bool,
     pub(crate) channel: SessionChannel,
@@ -55,15 +53,15 @@ pub(crate) fn connecting_client(
 
 /// Returns the name under which a client's sessions and statement rate are limited. An agent has
 /// separate limits for each person, so that one person's agent cannot lock out another's.
-pub(super) fn limited_as(proven: &VerifiedIdentity) -> PrincipalId {
+pub(crate) fn limited_as(proven: &VerifiedIdentity) -> PrincipalId {
     let own = proven.principal();
     let for_person = proven.delegation().map(|it| format!("{own}/{}", it.person.name()));
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
 }
 
-impl ClientAcceptor {
+impl LoginService {
     /// Returns the delegation for the session's audit records. Fails if the lake could not store it.
-    pub(super) fn recorded_delegation(
+    pub(crate) fn recorded_delegation(
         &self,
         proven: &VerifiedIdentity,
         channel: SessionChannel,
@@ -81,7 +79,7 @@ impl ClientAcceptor {
     }
 
     /// Returns the session's deployment, if any, once the database's earlier state is known.
-    pub(super) async fn begin_deployment(
+    pub(crate) async fn begin_deployment(
         &self,
         proven: &VerifiedIdentity,
         served: &Arc<DatabaseHandle>,
@@ -98,7 +96,7 @@ impl ClientAcceptor {
     }
 
     /// Ends a session when its delegation does, even if it is idle or its statement is running.
-    pub(super) fn end_with(
+    pub(crate) fn end_with(
         &self,
         delegation: &Delegation,
         events: EventSender,

@@ -7,7 +7,7 @@ use rcgen::{
 };
 use writ_model::login::CertificateNames;
 
-use super::*;
+use crate::identity::client_certificates::*;
 
 const DAY: i64 = 24 * 60 * 60;
 

@@ -9,11 +9,14 @@ use futures::FutureExt;
 use postgres_protocol::message::frontend;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
+use writ_edge_mcp::Refusal;
+use writ_edge_mcp::gateway::{
+    Caller, CancelHandle, Completed, Failed, GatewaySession, HoldCallback,
+};
+use writ_enforcement::CancelRequest;
+use writ_model::Secret;
 
-use crate::Refusal;
-use crate::gateway::{Caller, Gateway, SessionRequest};
-use crate::output::ResultRows;
-use crate::refusal::shortened;
+use crate::supervision::SessionServices;
 
 /// The part of a message that is kept, in bytes. No result has room for more.
 const MESSAGE_BYTES_MAX: u64 = 256 * 1024;
@@ -23,51 +26,19 @@ const INTEGERS: [u32; 3] = [20, 21, 23];
 /// The largest integer that every JSON parser reads exactly.
 const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
-/// The result of a statement that succeeded.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Completed {
-    /// The command tag, such as `DELETE 3`.
-    pub(crate) command: String,
-    pub(crate) rows: ResultRows,
-}
-
-/// The reason that a statement did not succeed.
-#[derive(Debug)]
-pub(crate) enum Failed {
-    /// The statement was refused or rolled back. The session is still usable.
-    Rejected(Refusal),
-    /// The session ended, so the statement's effect is unknown.
-    Lost(Refusal),
-}
-
-/// Cancels the statement of one session.
-#[derive(Clone)]
-pub(crate) struct CancelKey {
-    gateway: Arc<dyn Gateway>,
-    /// The body of BackendKeyData.
-    body: Vec<u8>,
-}
-
-impl CancelKey {
-    pub(crate) fn cancel(&self) {
-        if let Some((process_id, key)) = self.body.split_first_chunk() {
-            self.gateway.cancel(i32::from_be_bytes(*process_id), key);
-        }
-    }
-}
-
 /// A logged-in session. Dropping it cancels its statement and ends it.
-pub(crate) struct Connection {
+pub(crate) struct PostgresClient {
     stream: BufReader<DuplexStream>,
-    pub(crate) key: CancelKey,
+    services: Arc<SessionServices>,
+    key: Option<CancelRequest>,
     is_running: bool,
-    pub(crate) had_notice: bool,
+    had_notice: bool,
 }
 
-impl Drop for Connection {
+impl Drop for PostgresClient {
     fn drop(&mut self) {
         if self.is_running {
-            self.key.cancel();
+            self.cancel_handle()();
         }
         // Terminate lets the session record a normal end.
         let _ = self.stream.write_all(b"X\0\0\0\x04").now_or_never();
@@ -78,16 +49,20 @@ fn session_ended() -> Refusal {
     Refusal::unavailable("the session ended unexpectedly")
 }
 
-impl Connection {
-    /// Starts a session, and logs in with the caller's token.
+impl PostgresClient {
+    /// Logs in with the caller's token. The stream continues the protocol after the startup message.
     pub(crate) async fn open(
-        gateway: &Arc<dyn Gateway>,
+        stream: DuplexStream,
         caller: &Caller,
-        request: SessionRequest<'_>,
+        services: Arc<SessionServices>,
     ) -> Result<Self, Refusal> {
-        let stream = BufReader::new(gateway.connect(caller, request));
-        let key = CancelKey { gateway: Arc::clone(gateway), body: Vec::new() };
-        let mut connection = Self { stream, key, is_running: false, had_notice: false };
+        let mut connection = Self {
+            stream: BufReader::new(stream),
+            services,
+            key: None,
+            is_running: false,
+            had_notice: false,
+        };
         connection.log_in(caller).await.map_err(|_| session_ended())??;
         Ok(connection)
     }
@@ -100,17 +75,17 @@ impl Connection {
                     frontend::password_message(caller.token.expose().as_bytes(), &mut out)?;
                     self.stream.write_all(&out).await?;
                 }
-                (b'K', body) => self.key.body = body,
+                (b'K', body) => {
+                    self.key = body.split_first_chunk().map(|(id, key)| CancelRequest {
+                        process_id: i32::from_be_bytes(*id),
+                        key: Secret::new(key.to_vec()),
+                    })
+                }
                 (b'E', body) => return Ok(Err(Diagnostic(&body).refusal())),
                 (b'Z', _) => return Ok(Ok(())),
                 _ => {}
             }
         }
-    }
-
-    /// Returns true if an idle session can take a statement. One that has ended has sent the reason.
-    pub(crate) fn is_usable(&mut self) -> bool {
-        !self.is_running && self.stream.fill_buf().now_or_never().is_none()
     }
 
     /// Reads a message's tag and the start of its body.
@@ -125,27 +100,6 @@ impl Connection {
                 .await?;
         }
         Ok((tag, body))
-    }
-
-    /// Runs one statement. The database stops after `rows_max` rows, unless that is 0. `on_held`
-    /// receives the id of each approval request that the statement waits for.
-    pub(crate) async fn run(
-        &mut self,
-        sql: &str,
-        rows_max: i32,
-        on_held: impl Fn(&str),
-    ) -> Result<Completed, Failed> {
-        self.is_running = true;
-        // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
-        // record too. Its Sync also releases the tables' locks before any wait for approval.
-        let result = match self.exchange(parse_messages(sql), Completed::default(), &on_held).await
-        {
-            Ok(Ok(parsed)) => self.exchange(execute_messages(rows_max), parsed, &on_held).await,
-            failed => failed,
-        };
-        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended())));
-        self.is_running = matches!(result, Err(Failed::Lost(_)));
-        result
     }
 
     /// Sends messages that end with Sync, and adds the replies to `completed`.
@@ -184,6 +138,46 @@ impl Connection {
                 _ => {}
             }
         }
+    }
+}
+
+#[async_trait::async_trait]
+impl GatewaySession for PostgresClient {
+    async fn run(
+        &mut self,
+        sql: &str,
+        rows_max: i32,
+        on_held: &HoldCallback<'_>,
+    ) -> Result<Completed, Failed> {
+        self.is_running = true;
+        // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
+        // record too. Its Sync also releases the tables' locks before any wait for approval.
+        let result = match self.exchange(parse_messages(sql), Completed::default(), &on_held).await
+        {
+            Ok(Ok(parsed)) => self.exchange(execute_messages(rows_max), parsed, &on_held).await,
+            failed => failed,
+        };
+        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended())));
+        self.is_running = matches!(result, Err(Failed::Lost(_)));
+        result
+    }
+
+    fn is_usable(&mut self) -> bool {
+        // A session that has ended has sent the reason.
+        !self.is_running && self.stream.fill_buf().now_or_never().is_none()
+    }
+
+    fn had_notice(&self) -> bool {
+        self.had_notice
+    }
+
+    fn cancel_handle(&self) -> CancelHandle {
+        let (services, key) = (Arc::clone(&self.services), self.key.clone());
+        Arc::new(move || {
+            if let Some(key) = &key {
+                services.sessions.cancel(key, (services.clock)());
+            }
+        })
     }
 }
 
@@ -259,7 +253,7 @@ impl Diagnostic<'_> {
         // The database names the source file of every message that it raises.
         let detail = Some(self.field(b'D')).filter(|_| self.field(b'F').is_empty())?;
         let value = detail.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-        value.filter(|_| detail.starts_with("rule=")).map(|value| shortened(value, 300))
+        value.filter(|_| detail.starts_with("rule=")).map(str::to_owned)
     }
 
     fn ends_session(&self) -> bool {
@@ -273,8 +267,9 @@ impl Diagnostic<'_> {
             false => format!("{}: {detail}", self.field(b'M')),
         };
         let refusal = Refusal::of_sqlstate(&self.field(b'C'), message, self.field(b'H'));
-        let is_unapproved = refusal.code == "cancelled" && rule.is_some();
-        let refusal = if is_unapproved { Refusal::not_approved(&refusal.message) } else { refusal };
-        Refusal { rule: rule.unwrap_or_default(), ..refusal }
+        match rule {
+            Some(rules) => refusal.decided_by(&rules),
+            None => refusal,
+        }
     }
 }

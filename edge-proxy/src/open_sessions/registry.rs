@@ -8,19 +8,20 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_audit::SessionProfile;
-use writ_edge_postgres::policy_gate::OwnSessionPredicate;
-use writ_edge_postgres::wire::startup::CancelRequest;
-use writ_edge_postgres::{ActivitySnapshot, FIRST_PROCESS_ID, StopRequest};
 use writ_enforcement::throttle::rate_limit::TokenBucket;
-use writ_enforcement::{ApprovalUpdate, EndReason};
+use writ_enforcement::{
+    ActivitySnapshot, ApprovalUpdate, CancelRequest, EndReason, FIRST_PROCESS_ID,
+    OwnSessionPredicate, StopRequest,
+};
 use writ_model::config::EdgeConfig;
 use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
 use writ_proto::{session_credentials, v1};
 
-use crate::accept::authentication::{CurrentConfigFn, VerifiedIdentity, client_cas};
+use crate::identity::CurrentConfigFn;
+use crate::identity::verified::{VerifiedIdentity, client_cas};
 use crate::limits::cancel_rate;
-use crate::session::mailbox::EventSender;
+use crate::open_sessions::mailbox::EventSender;
 
 /// An event that a session receives from outside its two sockets.
 #[derive(Debug)]
@@ -344,7 +345,7 @@ pub(crate) mod testing {
     use writ_model::Principal;
 
     use super::*;
-    use crate::session::mailbox::{EventReceiver, mailbox};
+    use crate::open_sessions::mailbox::{EventReceiver, mailbox};
 
     pub(crate) fn config(who: &str, disabled: bool) -> EdgeConfig {
         let id: PrincipalId = who.parse().expect("an id");

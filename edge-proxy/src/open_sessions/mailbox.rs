@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::session::registry::SessionEvent;
+use crate::open_sessions::registry::SessionEvent;
 
 #[derive(Debug, Default)]
 struct MailboxState {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_postgres::{ActivitySnapshot, SessionState};
+use writ_enforcement::{ActivitySnapshot, SessionState};
 use writ_model::SessionId;
 use writ_proto::v1;
 
-use crate::session::registry::{ActivityReport, SessionHandle, SessionRegistry};
+use crate::open_sessions::registry::{ActivityReport, SessionHandle, SessionRegistry};
 
 /// Time to wait for sessions to reply. A session that is too busy to reply is listed without its
 /// activity.
@@ -112,8 +112,12 @@ pub fn end(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnde
     let v1::EndSession { number, session, by, reason, event } = order;
     let (event, next_step) =
         (Some(event), "contact the person who ended the session before you reconnect");
-    let killed =
-        Arc::new(crate::session::registry::TerminationNotice { by, reason, event, next_step });
+    let killed = Arc::new(crate::open_sessions::registry::TerminationNotice {
+        by,
+        reason,
+        event,
+        next_step,
+    });
     let found = session.parse().is_ok_and(|id: SessionId| sessions.kill(&id, &killed));
     v1::SessionEnded { number, found }
 }
@@ -123,8 +127,8 @@ mod tests {
     use writ_model::Timestamp;
 
     use super::*;
-    use crate::session::registry::SessionEvent;
-    use crate::session::registry::testing::enter;
+    use crate::open_sessions::registry::SessionEvent;
+    use crate::open_sessions::registry::testing::enter;
 
     fn says(event: Option<SessionEvent>, doing: SessionState, text: &str) {
         let Some(SessionEvent::Describe(tell)) = event else { panic!("{event:?}") };

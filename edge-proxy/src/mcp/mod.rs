@@ -1,25 +1,26 @@
 //! Connects the MCP server to the rest of the edge. Each statement from a tool runs in an ordinary
 //! session, over a stream inside this process.
 
+mod postgres_client;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use writ_audit::record::ConnectionRefused;
 pub use writ_edge_mcp::ServerSettings;
 use writ_edge_mcp::gateway::{
-    Caller, ColumnDescription, Gateway, HeldRequest, RefusedCall, RequestStage, SessionRequest,
-    TableDescription, TemplateTool,
+    Caller, ColumnDescription, Gateway, GatewaySession, HeldRequest, RefusedCall, RequestStage,
+    SessionRequest, TableDescription, TemplateTool,
 };
 use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
-use writ_edge_postgres::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
+use writ_edge_postgres::wire::startup::{ProtocolVersion, StartupMessage};
 use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW};
 use writ_model::delegation::DelegationUsage;
@@ -28,13 +29,14 @@ use writ_node::http_listener::{HttpConfig, HttpListener};
 use writ_node::token::TokenError;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use crate::accept::acceptor::{
-    ClientAcceptor, ClientOrigin, ClientRefusal, connecting_client, no_configuration,
-};
-use crate::accept::handshake::ClientStream;
-use crate::app::StartError;
+use crate::accept::acceptor::ClientAcceptor;
 use crate::database::registry::DatabaseHandle;
-use crate::session::workers::SessionWorkers;
+use crate::login::delegation::{ClientOrigin, connecting_client};
+use crate::mcp::postgres_client::PostgresClient;
+use crate::refusal::{ClientRefusal, no_configuration};
+use crate::start_error::StartError;
+use crate::stream::ClientStream;
+use crate::supervision::workers::SessionWorkers;
 use crate::telemetry::LoginTrace;
 
 /// The maximum number of HTTP connections. A further one evicts the oldest.
@@ -151,15 +153,16 @@ impl EdgeGateway {
 #[async_trait::async_trait]
 impl Gateway for EdgeGateway {
     fn now(&self) -> Timestamp {
-        (self.acceptor.shared.clock)()
+        (self.acceptor.login.shared.clock)()
     }
 
     fn new_session_id(&self) -> SessionId {
-        (self.acceptor.session_id)()
+        (self.acceptor.login.session_id)()
     }
 
     fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal> {
-        let config = self.acceptor.databases.config().ok_or_else(|| refusal(no_configuration()))?;
+        let config =
+            self.acceptor.login.databases.config().ok_or_else(|| refusal(no_configuration()))?;
         let verified = self.acceptor.authenticator.verify_token(&config, token);
         let verified = verified.map_err(|error| match error {
             TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
@@ -178,12 +181,13 @@ impl Gateway for EdgeGateway {
     }
 
     fn usage(&self, caller: &Caller) -> DelegationUsage {
-        let (ledger, now) = (self.acceptor.databases.ledger(), self.now());
+        let (ledger, now) = (self.acceptor.login.databases.ledger(), self.now());
         ledger.account(&caller.agent, now).of_delegation(&caller.delegation.id, now)
     }
 
     fn databases(&self, caller: &Caller) -> Vec<String> {
-        let (databases, config) = (&self.acceptor.databases, self.acceptor.databases.config());
+        let (databases, config) =
+            (&self.acceptor.login.databases, self.acceptor.login.databases.config());
         let names = config.iter().flat_map(|config| config.databases.keys());
         let may_connect =
             |name: &&_| databases.get(name).is_some_and(|it| self.gate(caller, it).is_ok());
@@ -191,7 +195,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn default_database(&self, caller: &Caller) -> Option<String> {
-        let config = self.acceptor.databases.config()?;
+        let config = self.acceptor.login.databases.config()?;
         // Evaluating policy would cost more than most queries do.
         let mut names = match config.databases.len() {
             1 => config.databases.keys().map(ToString::to_string).collect(),
@@ -206,8 +210,8 @@ impl Gateway for EdgeGateway {
         (database, search): (&str, &str),
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
-        let gate =
-            self.gate(caller, self.acceptor.ready_database(database).await.map_err(refusal)?)?;
+        let gate = self
+            .gate(caller, self.acceptor.login.ready_database(database).await.map_err(refusal)?)?;
         let search = search.to_lowercase();
         let described = tokio::task::spawn_blocking(move || {
             let tables = gate.catalog().relations().iter();
@@ -223,7 +227,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn templates(&self, caller: &Caller) -> Vec<TemplateTool> {
-        let databases = &self.acceptor.databases;
+        let databases = &self.acceptor.login.databases;
         let names: std::collections::BTreeSet<_> =
             databases.templates().iter().map(|it| it.database.clone()).collect();
         let gates = names.iter().filter_map(|name| self.gate(caller, databases.get(name)?).ok());
@@ -239,7 +243,11 @@ impl Gateway for EdgeGateway {
         writ_edge_postgres::gate::approval_support::fill_template(&template.sql, values)
     }
 
-    fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream {
+    async fn connect(
+        &self,
+        caller: &Caller,
+        request: SessionRequest<'_>,
+    ) -> Result<Box<dyn GatewaySession>, Refusal> {
         let SessionRequest { database, channel, session } = request;
         let timeout = CALL_TIME_MAX.as_millis().to_string();
         let parameters = [
@@ -260,32 +268,34 @@ impl Gateway for EdgeGateway {
         };
         let (address, bound_to) = (caller.address, ChannelBindingData::Unbound);
         let origin =
-            Box::new(ClientOrigin { address, bound_to, is_tls: self.is_tls, channel, session });
+            Box::new((ClientOrigin { address, is_tls: self.is_tls, channel, session }, bound_to));
         let (acceptor, (ours, theirs)) =
             (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BYTES));
         // Without workers the stream is closed, which the caller reports.
         if let Some(workers) = self.workers.upgrade() {
             workers.spawn(async move {
-                let login = LoginTrace::begin(acceptor.shared.journal.telemetry(), address);
+                let login = LoginTrace::begin(acceptor.login.shared.journal.telemetry(), address);
                 acceptor.session(ClientStream::Local(theirs), startup, origin, login).await;
             });
         }
-        ours
-    }
-
-    fn cancel(&self, process_id: i32, key: &[u8]) {
-        let request = CancelRequest { process_id, key: Secret::new(key.to_vec()) };
-        self.acceptor.sessions.cancel(&request, self.now());
+        Ok(Box::new(
+            PostgresClient::open(ours, caller, Arc::clone(&self.acceptor.login.shared)).await?,
+        ))
     }
 
     async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>> {
-        let approvals = &self.acceptor.shared.approvals;
+        let approvals = &self.acceptor.login.shared.approvals;
         let found = approvals.find(session.to_string(), caller.delegation.id.to_string()).await;
         Some(found.ok()?.into_iter().map(|approval| self.held_request(approval)).collect())
     }
 
     async fn withdraw(&self, request: &HeldRequest, reason: &str) {
-        self.acceptor.shared.approvals.withdraw(&request.id, &request.statement, reason).await;
+        self.acceptor
+            .login
+            .shared
+            .approvals
+            .withdraw(&request.id, &request.statement, reason)
+            .await;
     }
 
     fn record(&self, call: RefusedCall<'_>) {
@@ -297,7 +307,7 @@ impl Gateway for EdgeGateway {
             sqlstate: sqlstate.to_owned(),
             reason,
         };
-        self.acceptor.shared.journal.refused(self.now(), refused);
+        self.acceptor.login.shared.journal.refused(self.now(), refused);
     }
 }
 

@@ -2,22 +2,22 @@
 //! credential can be revoked at any time (C6).
 
 use rustls::pki_types::CertificateDer;
-use writ_edge_postgres::auth::login::LoginMethod;
+use writ_enforcement::login::LoginMethod;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, AuthenticationFacts, Delegation, PrincipalId, Timestamp};
 use writ_node::token::VerifiedToken;
 
-use super::logins;
-use crate::accept::client_certificates::ClientCas;
+use crate::identity::client_certificates::ClientCas;
+use crate::identity::logins;
 
-/// The verified identity of a client. Only [`super::Authenticator::authenticate`] creates one.
+/// The verified identity of a client. Only an engine's authenticator creates one.
 pub struct VerifiedIdentity {
     method: LoginMethod,
     by: PresentedCredential,
 }
 
 /// The credential that a client presented, with the actor as of the login.
-pub(super) enum PresentedCredential {
+pub(crate) enum PresentedCredential {
     /// A token. The session also depends on the principal that had the token issued.
     Token(Box<VerifiedToken>),
     /// A password. Removing a password does not end sessions, so it can be rotated without
@@ -28,7 +28,7 @@ pub(super) enum PresentedCredential {
 }
 
 impl VerifiedIdentity {
-    pub(super) fn new(by: PresentedCredential, method: LoginMethod) -> Self {
+    pub(crate) fn new(by: PresentedCredential, method: LoginMethod) -> Self {
         Self { method, by }
     }
 
@@ -138,10 +138,10 @@ mod tests {
     use writ_node::token::{Audience, TokenClaims, TokenVerifier, issue};
 
     use super::*;
-    use crate::accept::client_certificates::tests::{Issuer, ca, issued, params};
-    use crate::session::mailbox::EventReceiver;
-    use crate::session::registry::testing::{config, reach, take_in};
-    use crate::session::registry::{SessionEvent, SessionRegistration, SessionRegistry};
+    use crate::identity::client_certificates::tests::{Issuer, ca, issued, params};
+    use crate::open_sessions::mailbox::EventReceiver;
+    use crate::open_sessions::registry::testing::{config, reach, take_in};
+    use crate::open_sessions::registry::{SessionEvent, SessionRegistration, SessionRegistry};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 

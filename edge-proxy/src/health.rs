@@ -8,7 +8,7 @@ use writ_node::Clock;
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::limits::ResourceLimiter;
-use crate::session::registry::SessionRegistry;
+use crate::open_sessions::registry::SessionRegistry;
 use crate::spool::Spool;
 use crate::takeover::EdgeReadiness;
 use crate::telemetry::metrics::HealthSource;

@@ -21,8 +21,8 @@ use writ_model::login::{CertificateLogin, CertificateNames};
 use writ_model::{PrincipalId, Timestamp, sqlstate};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::accept::acceptor::ClientRefusal;
-use crate::accept::handshake::ClientStream;
+use crate::refusal::ClientRefusal;
+use crate::stream::ClientStream;
 
 #[cfg(test)]
 pub(crate) mod tests;

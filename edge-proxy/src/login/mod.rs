@@ -1,0 +1,311 @@
+//! The steps of a login that are the same for every engine: limits, the choice of the database, registration and records.
+//!
+//! An engine calls `reserve`, authenticates, calls `admit`, connects to its database, and then calls
+//! `register`, `open` and `close`.
+
+pub(crate) mod delegation;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::task::AbortOnDropHandle;
+use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, SessionOpened};
+use writ_audit::{RecordedDelegation, SessionProfile};
+use writ_model::limits::SessionTerms;
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{
+    Actor, DatabaseName, Epoch, PrincipalId, Secret, SessionChannel, SessionId, Timestamp,
+};
+
+use crate::database::DatabaseClient;
+use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
+use crate::database::session_connection::not_ready;
+use crate::drain::DrainController;
+use crate::identity::verified::VerifiedIdentity;
+use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
+use crate::login::delegation::ClientOrigin;
+use crate::open_sessions::mailbox::{EventReceiver, EventSender, mailbox};
+use crate::open_sessions::registry::{SessionHandle, SessionRegistration, SessionRegistry};
+use crate::refusal::ClientRefusal;
+use crate::supervision::{SessionServices, SessionSummary, SessionSupervisor};
+use crate::telemetry::LoginTrace;
+
+/// Fills a buffer with random bytes.
+pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+
+/// Maximum number of connections that have not yet sent a startup message. Each has
+/// the login timeout to send it.
+pub const OPENINGS_MAX: usize = 4_096;
+
+/// A new session's entry in the registry, with its cancel key and mailbox.
+pub(crate) struct RegisteredSession {
+    pub(crate) place: SessionRegistration,
+    pub(crate) key: Secret<Vec<u8>>,
+    at: Timestamp,
+    events: (EventSender, EventReceiver),
+}
+
+/// Returns the controls on a user's session, for its audit record. A deployment is a program's session.
+pub(crate) fn recorded_controls(
+    terms: &writ_model::limits::SessionTerms,
+    proven: &VerifiedIdentity,
+) -> Option<SessionControls> {
+    let [idle_timeout_seconds, max_session_seconds] =
+        [terms.idle_timeout, terms.max_session].map(|it| it.map_or(0, |it| it.0.div_ceil(1_000)));
+    // The pack lists them with commas.
+    let methods =
+        proven.authentication().into_iter().flat_map(|it| &it.amr).filter(|it| !it.contains(','));
+    (proven.principal().kind() == writ_model::PrincipalKind::User && proven.delegation().is_none())
+        .then(|| SessionControls {
+            idle_timeout_seconds,
+            max_session_seconds,
+            notice_sent: !terms.notices.is_empty(),
+            login_methods: methods.cloned().collect(),
+        })
+}
+
+pub(crate) fn ended_meanwhile() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "the client's credentials were revoked during login",
+        "run `writ login` to get a new token, then connect again",
+    )
+}
+
+/// Admits authenticated clients, and records their sessions.
+pub struct LoginService {
+    /// The databases that this edge serves.
+    pub databases: Arc<DatabaseRegistry>,
+    /// Open sessions.
+    pub sessions: Arc<SessionRegistry>,
+    /// The drain state, which decides whether new sessions are accepted.
+    pub drain: Arc<DrainController>,
+    /// Maximum number of concurrent sessions, including those that are still logging in.
+    pub sessions_max: usize,
+    /// A semaphore with `sessions_max` permits.
+    pub rooms: Arc<Semaphore>,
+    /// A semaphore with [`OPENINGS_MAX`] permits, for connections that have not sent a startup
+    /// message.
+    pub openings: Arc<Semaphore>,
+    /// Resource limits for principals and sessions.
+    pub limits: Arc<ResourceLimiter>,
+    /// The services that all sessions share.
+    pub shared: Arc<SessionServices>,
+    /// Generates session ids.
+    pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
+    /// Fills a buffer with cryptographically secure random bytes.
+    pub random: RandomSource,
+}
+
+/// An authenticated client that has a place among the sessions of the edge, of its principal and of its database.
+pub(crate) struct AdmittedLogin {
+    pub(crate) proven: Arc<VerifiedIdentity>,
+    pub(crate) served: Arc<DatabaseHandle>,
+    pub(crate) slot: SessionSlot,
+    delegation: Option<RecordedDelegation>,
+    guards: (OwnedSemaphorePermit, DatabaseClient),
+}
+
+impl AdmittedLogin {
+    /// Returns the session's identity and origin for its records.
+    pub(crate) fn profile(
+        &self,
+        origin: &ClientOrigin,
+        actor: &Actor,
+        application_name: String,
+        database_role: String,
+    ) -> SessionProfile {
+        SessionProfile {
+            session: origin.session.clone(),
+            principal: self.proven.principal().clone(),
+            on_behalf_of: actor.chain_ids().cloned().collect(),
+            client_address: origin.address.to_string(),
+            application_name,
+            database: self.served.database().name.clone(),
+            environment: self.served.database().environment.clone(),
+            database_role,
+            delegation: self.delegation.clone(),
+        }
+    }
+}
+
+/// A session whose start is recorded. It keeps its places until [`LoginService::close`].
+pub(crate) struct RecordedSession {
+    id: SessionId,
+    opened_at: Timestamp,
+    _registration: SessionRegistration,
+    _guards: ((OwnedSemaphorePermit, DatabaseClient), SessionSlot, Option<AbortOnDropHandle<()>>),
+}
+
+impl LoginService {
+    /// Returns the number of connections that have not finished logging in.
+    #[must_use]
+    pub fn logging_in(&self) -> usize {
+        let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
+        let opening = OPENINGS_MAX.saturating_sub(self.openings.available_permits());
+        let in_rooms = most.saturating_sub(self.rooms.available_permits());
+        opening + in_rooms.saturating_sub(self.sessions.count())
+    }
+
+    /// Takes one of the `sessions_max` permits. It comes before authentication, so that concurrent logins count.
+    pub(crate) fn reserve(&self) -> Result<OwnedSemaphorePermit, ClientRefusal> {
+        self.drain.admit()?;
+        Arc::clone(&self.rooms).try_acquire_owned().map_err(|_| {
+            self.shared.metrics.limited(LimitKind::Sessions);
+            ClientRefusal::new(
+                SqlState("53300"),
+                format!("this edge has reached its limit of {} sessions", self.sessions_max),
+                "close unused sessions, or connect to another edge",
+            )
+        })
+    }
+
+    /// Admits an authenticated client to a database, within its principal's limits.
+    pub(crate) async fn admit(
+        &self,
+        reserved: OwnedSemaphorePermit,
+        proven: VerifiedIdentity,
+        database: &str,
+        channel: SessionChannel,
+    ) -> Result<AdmittedLogin, ClientRefusal> {
+        let delegation = self.recorded_delegation(&proven, channel)?;
+        let (slot, served) = self.seat(&delegation::limited_as(&proven), database).await?;
+        let guards = (reserved, served.watch().client());
+        Ok(AdmittedLogin { proven: Arc::new(proven), served, slot, delegation, guards })
+    }
+
+    /// Finds the session's database, and counts the session against the principal's limits.
+    async fn seat(
+        &self,
+        principal: &PrincipalId,
+        wanted: &str,
+    ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
+        let limited = |(limit, refused)| {
+            self.shared.metrics.limited(limit);
+            refused
+        };
+        let mut seat = self.limits.enter(principal).map_err(limited)?;
+        let served = self.ready_database(wanted).await?;
+        let available =
+            served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
+        self.limits
+            .open(&mut seat, principal, &served.database().name, available)
+            .map_err(limited)?;
+        Ok((seat, served))
+    }
+
+    /// Returns a database once its catalog is loaded.
+    pub(crate) async fn ready_database(
+        &self,
+        name: &str,
+    ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+        let served = self.find(name)?;
+        if served.wait_ready().await { Ok(served) } else { Err(not_ready(&served)) }
+    }
+
+    fn find(&self, wanted: &str) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+        let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
+        served.ok_or_else(|| {
+            let config = self.databases.config();
+            let environment = config.as_ref().and_then(|config| config.environment.as_ref());
+            let environment = environment.map_or("this environment", |e| e.name.as_str());
+            ClientRefusal::new(
+                sqlstate::UNKNOWN_DATABASE,
+                format!("database {wanted:?} does not exist in {environment}"),
+                "`writ databases list` shows the available databases",
+            )
+        })
+    }
+
+    /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
+    /// revocation or drain that it may have missed.
+    pub(crate) fn register(
+        &self,
+        admitted: &AdmittedLogin,
+        profile: &SessionProfile,
+        key_bytes: usize,
+    ) -> Result<RegisteredSession, ClientRefusal> {
+        let (events, incoming) = mailbox();
+        let mut key = vec![0; key_bytes];
+        (self.random)(&mut key);
+        let key = Secret::new(key);
+        let at = (self.shared.clock)();
+        let reach = SessionHandle {
+            key: key.clone(),
+            proven: Arc::clone(&admitted.proven),
+            profile: Arc::new(profile.clone()),
+            opened_at: at,
+            events: events.clone(),
+        };
+        let newest = || self.databases.config();
+        let place = self.sessions.enter(reach, &newest).ok_or_else(ended_meanwhile)?;
+        if let Some(event) = self.drain.missed() {
+            let _ = events.send(event);
+        }
+        Ok(RegisteredSession { place, key, at, events: (events, incoming) })
+    }
+
+    /// Records the start of a session, and returns its supervisor, which enforces `terms` and the end of its delegation.
+    pub(crate) fn open(
+        &self,
+        (admitted, registered): (AdmittedLogin, RegisteredSession),
+        profile: &SessionProfile,
+        (terms, epoch): (&SessionTerms, Epoch),
+        tls: bool,
+        trace: &mut LoginTrace,
+    ) -> (RecordedSession, SessionSupervisor) {
+        let AdmittedLogin { proven, slot, guards, .. } = admitted;
+        let RegisteredSession { place, at, events, .. } = registered;
+        let (authentication, controls) =
+            (proven.method().as_str().to_owned(), recorded_controls(terms, &proven));
+        trace.opened(profile, &authentication, tls);
+        self.shared.journal.opened(
+            at,
+            SessionOpened { session: profile.clone(), authentication, tls, epoch, controls },
+        );
+        self.shared.metrics.sessions.add(1);
+        self.shared.metrics.sessions_opened.add(1);
+        self.shared.metrics.login.observe_since(trace.began());
+        let ending = proven.delegation().map(|it| self.end_with(it, events.0.clone()));
+        let buffers = BufferShare::new(self.limits.buffers());
+        let mut supervisor = SessionSupervisor::new(Arc::clone(&self.shared), events, buffers);
+        supervisor.start_time_limits(terms, at);
+        (
+            RecordedSession {
+                id: profile.session.clone(),
+                opened_at: at,
+                _registration: place,
+                _guards: (guards, slot, ending),
+            },
+            supervisor,
+        )
+    }
+
+    /// Records the end of a session, and then gives up its places.
+    pub(crate) fn close(
+        &self,
+        session: RecordedSession,
+        SessionSummary { reason, statements }: SessionSummary,
+    ) {
+        let now = (self.shared.clock)();
+        let duration_us = u64::try_from(now.0.saturating_sub(session.opened_at.0)).unwrap_or(0);
+        self.shared.metrics.sessions.add(-1);
+        self.shared
+            .journal
+            .closed(now, SessionClosed { session: session.id, reason, statements, duration_us });
+    }
+
+    /// Records a refused login, with the user and the database that the client named.
+    pub(crate) fn record_refusal(
+        &self,
+        address: SocketAddr,
+        [user, database]: [String; 2],
+        refusal: ClientRefusal,
+    ) {
+        let (client_address, sqlstate) = (address.to_string(), refusal.code.0.to_owned());
+        let refused =
+            ConnectionRefused { client_address, user, database, sqlstate, reason: refusal.reason };
+        self.shared.journal.refused((self.shared.clock)(), refused);
+    }
+}

@@ -1,0 +1,235 @@
+//! Supervises a session of any engine: its mailbox, its approval request, its time limits and its end.
+
+pub(crate) mod time_limits;
+pub mod workers;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use writ_enforcement::{ActivitySnapshot, ApprovalSubmission, DiagnosticMessage, EndReason};
+use writ_model::{ApprovalId, BindingDigest, Epoch, SessionId, Timestamp, sqlstate};
+use writ_node::Clock;
+
+use crate::control_plane::approvals::{
+    ApprovalClient, ApprovalHandle, ApprovalNotifier, ApprovalRequester, GrantToUse,
+};
+use crate::limits::{BufferShare, LimitKind};
+use crate::open_sessions::mailbox::{EventReceiver, EventSender};
+use crate::open_sessions::registry::{
+    ActivityReport, SessionEvent, SessionRegistry, TerminationNotice,
+};
+use crate::spool::Spool;
+use crate::spool::journal::SpoolJournal;
+use crate::telemetry::metrics::EdgeMetrics;
+
+/// The services that all sessions share.
+#[derive(Clone)]
+pub struct SessionServices {
+    /// Writes audit records.
+    pub journal: SpoolJournal,
+    /// Stores audit records on disk.
+    pub spool: Spool,
+    /// The client for approval requests.
+    pub approvals: ApprovalClient,
+    /// The registry of open sessions.
+    pub sessions: Arc<SessionRegistry>,
+    /// The edge's metrics.
+    pub metrics: Arc<EdgeMetrics>,
+    /// The clock.
+    pub clock: Clock,
+    /// The runtime for a session's background tasks, which must not occupy the thread that it
+    /// shares with other sessions.
+    pub background: Handle,
+}
+
+/// The summary of a finished session.
+pub(crate) struct SessionSummary {
+    /// The reason that the session ended, as written to its audit record.
+    pub(crate) reason: String,
+    /// The number of statements that were decided in the session.
+    pub(crate) statements: u64,
+}
+
+/// The error message for a session that ends because of a drain or shutdown.
+pub(crate) const DRAINED: &str =
+    "terminating connection because this edge is being drained or is shutting down";
+
+/// Returns the error for a session that the edge ends.
+pub(crate) fn shutdown(reason: String) -> DiagnosticMessage {
+    DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
+}
+
+/// The error for the client of a session that the edge ends, and the reason to record.
+pub(crate) type SessionEnd = (DiagnosticMessage, EndReason);
+
+/// The part of a session's task that is the same for every engine.
+pub(crate) struct SessionSupervisor {
+    pub(crate) shared: Arc<SessionServices>,
+    pub(crate) events: EventSender,
+    pub(crate) incoming: EventReceiver,
+    /// The session's share of the edge's buffer budget.
+    pub(crate) buffers: BufferShare,
+    /// True if the session ends as soon as it is idle.
+    pub(crate) draining: bool,
+    /// The end of a session that waits for the outcome of its last statement.
+    pub(crate) closing: Option<Box<SessionEnd>>,
+    pub(crate) end: Option<EndReason>,
+    asking: Option<Box<ApprovalHandle>>,
+    /// The time since which a statement is held.
+    held: Option<Instant>,
+    killed: Option<Arc<TerminationNotice>>,
+    timer: Option<Box<time_limits::SessionTimer>>,
+}
+
+impl SessionSupervisor {
+    pub(crate) fn new(
+        shared: Arc<SessionServices>,
+        (events, incoming): (EventSender, EventReceiver),
+        buffers: BufferShare,
+    ) -> Self {
+        Self {
+            shared,
+            events,
+            incoming,
+            buffers,
+            draining: false,
+            closing: None,
+            end: None,
+            asking: None,
+            held: None,
+            killed: None,
+            timer: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn now(&self) -> Timestamp {
+        (self.shared.clock)()
+    }
+
+    /// Restarts the idle timeout.
+    #[inline]
+    pub(crate) fn note_activity(&mut self, now: Timestamp) {
+        self.timer.iter_mut().for_each(|it| it.active_at = now);
+    }
+
+    /// Sends a request to the control plane. `rows` gives the planner's estimate.
+    pub(crate) fn request_approval(
+        &mut self,
+        request: ApprovalSubmission,
+        requester: ApprovalRequester,
+        rows: impl Future<Output = Option<f64>> + Send + 'static,
+    ) {
+        let notifier = self.news_of(request.number);
+        self.asking = Some(self.shared.approvals.ask(request, requester, rows, notifier));
+    }
+
+    fn news_of(&self, number: u64) -> ApprovalNotifier {
+        ApprovalNotifier { number, events: self.events.clone() }
+    }
+
+    pub(crate) fn use_grant(
+        &self,
+        number: u64,
+        id: ApprovalId,
+        digest: BindingDigest,
+        epoch: Epoch,
+    ) {
+        let key = self.asking.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
+        let using = GrantToUse { id, key, digest, epoch };
+        self.shared.approvals.use_grant(using, self.news_of(number));
+    }
+
+    pub(crate) fn give_up_approval(&mut self, reason: &'static str) {
+        if let Some(asking) = self.asking.take() {
+            asking.give_up(reason);
+        }
+    }
+
+    /// Updates the metrics for held statements, and stops watching the request of a statement that
+    /// has finished.
+    pub(crate) fn note_held(&mut self, held: bool, runs_approved: impl Fn(u64) -> bool) {
+        let metrics = &self.shared.metrics;
+        match (held, self.held) {
+            (true, None) => {
+                self.held = Some(Instant::now());
+                metrics.held.add(1);
+            }
+            (false, Some(since)) => {
+                self.held = None;
+                metrics.held.add(-1);
+                metrics.approval_wait.observe_since(since);
+            }
+            (true, Some(_)) | (false, None) => {}
+        }
+        let over = |number| !held && !runs_approved(number);
+        if self.asking.as_ref().is_some_and(|asking| over(asking.number))
+            && let Some(asking) = self.asking.take()
+        {
+            asking.forget();
+        }
+    }
+
+    pub(crate) fn send_after(&self, delay: Duration, event: SessionEvent) {
+        let events = self.events.clone();
+        self.shared.background.spawn(async move {
+            tokio::time::sleep(delay).await;
+            // Sending fails only if the session has ended.
+            let _ = events.send(event);
+        });
+    }
+
+    /// Replies with the session's current activity.
+    pub(crate) fn describe(
+        &self,
+        session: SessionId,
+        activity: ActivitySnapshot,
+        answers: &mpsc::UnboundedSender<ActivityReport>,
+    ) {
+        let held_since = self.held.map(|since| {
+            let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
+            Timestamp((self.shared.clock)().0.saturating_sub(micros))
+        });
+
+        // The requester may have timed out.
+        let _ = answers.send(ActivityReport { session, activity, held_since });
+    }
+
+    /// Schedules a wakeup at `at` for a session whose next statement is rate limited.
+    pub(crate) fn wake_at(&self, at: Timestamp, refused: bool) {
+        let metrics = &self.shared.metrics;
+        if refused {
+            metrics.limited(LimitKind::Statements);
+        } else {
+            metrics.statements_delayed.add(1);
+        }
+        let wait = u64::try_from(at.0.saturating_sub((self.shared.clock)().0)).unwrap_or(0);
+        self.send_after(Duration::from_micros(wait), SessionEvent::Wake);
+    }
+
+    /// Keeps the cause of a termination for the session's record, and returns the error for its client.
+    pub(crate) fn on_killed(&mut self, notice: Arc<TerminationNotice>) -> DiagnosticMessage {
+        let notice = self.killed.insert(notice);
+        let text = format!("this session was ended by {}: {}", notice.by, notice.reason);
+        let detail = notice.event.map(|event| format!("event={event}")).unwrap_or_default();
+        DiagnosticMessage {
+            detail,
+            ..DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, text, notice.next_step)
+        }
+    }
+
+    /// Returns the summary of a session that has ended after this many statements.
+    pub(crate) fn finish(&mut self, statements: u64) -> SessionSummary {
+        if self.held.take().is_some() {
+            self.shared.metrics.held.add(-1);
+        }
+        let end = self.end.unwrap_or(EndReason::ClientGone);
+        let reason = match &self.killed {
+            Some(killed) if end == EndReason::Killed => killed.to_string(),
+            _ => end.as_str().to_owned(),
+        };
+        SessionSummary { reason, statements }
+    }
+}
