@@ -25,7 +25,7 @@ use crate::notifications::Notifier;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
 
-/// The implementation of `AdminService`.
+/// The operations behind `AdminService`.
 pub(crate) struct AdminHandler {
     pub(crate) leader: Arc<LeaderHandle>,
     pub(crate) keys: Arc<ControlPlaneKeys>,

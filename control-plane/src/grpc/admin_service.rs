@@ -11,20 +11,31 @@ use writ_model::{ApprovalId, DatabaseName, EventSeq, PrincipalId, database_refer
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
+use crate::auth;
 use crate::auth::caller::bearer;
-use crate::convert::{id, status};
+use crate::convert::{self, id, status};
 use crate::federation::LoginProgress;
 use crate::grpc::admin_handler::{AdminHandler, submit_reply, unknown};
 use crate::grpc::approvals::is_listed_for;
+use crate::grpc::federation;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::visibility::without_place;
-use crate::grpc::watch_streams::WatchStream;
-use crate::grpc::{federation, watch_streams};
+use crate::grpc::watch_streams::{self, WatchStream};
 use crate::operations::{APPROVAL_READERS, READERS};
-use crate::{auth, convert};
+
+/// Translates the calls of `AdminService` to the operations of an [`AdminHandler`].
+pub(crate) struct AdminRpcs(pub(crate) Arc<AdminHandler>);
+
+impl std::ops::Deref for AdminRpcs {
+    type Target = AdminHandler;
+
+    fn deref(&self) -> &AdminHandler {
+        &self.0
+    }
+}
 
 #[tonic::async_trait]
-impl AdminService for AdminHandler {
+impl AdminService for AdminRpcs {
     async fn submit(
         &self,
         request: Request<v1::Command>,

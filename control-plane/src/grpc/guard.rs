@@ -19,6 +19,7 @@ use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
 use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
 use crate::grpc::admin_handler::AdminHandler;
+use crate::grpc::admin_service::AdminRpcs;
 use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_router;
 use crate::grpc::edge_service::EdgeHandler;
@@ -145,7 +146,7 @@ impl AuthorizingService {
         let (GuardedHandlers { admin, cluster, edges, replication, .. }, bytes) =
             (&*self.handlers, self.size.bytes());
         match self.operation.service {
-            "AdminService" => AdminServiceServer::from_arc(Arc::clone(admin))
+            "AdminService" => AdminServiceServer::new(AdminRpcs(Arc::clone(admin)))
                 .max_decoding_message_size(bytes)
                 .call(request),
             "ClusterService" => ClusterServiceServer::from_arc(Arc::clone(cluster))

@@ -10,6 +10,7 @@ use tokio_rustls::client::TlsStream;
 use writ_edge_postgres::auth::scram::{SCRAM, SCRAM_PLUS};
 use writ_enforcement::login::throttle::FAILURES_OF_NAME_MAX;
 use writ_model::config::{Environment, StaleConfigAction, TokenKey};
+use writ_model::login::LoginOptions;
 use writ_model::password::{PasswordKeys, PasswordVerifiers};
 use writ_model::{DurationMs, Timestamp};
 use writ_node::token::{TokenClaims, issue};

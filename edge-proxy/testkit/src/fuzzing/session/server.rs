@@ -51,6 +51,15 @@ impl Default for Reads {
     }
 }
 
+/// The objects that the client has named.
+#[derive(Default)]
+struct NamedObjects {
+    statements: HashMap<Vec<u8>, Vec<u8>>,
+    portals: HashMap<Vec<u8>, Portal>,
+    /// The statements prepared with SQL PREPARE, by name.
+    prepared: HashMap<Vec<u8>, Vec<u8>>,
+}
+
 #[derive(Default)]
 pub struct Server {
     reads: Reads,
@@ -69,10 +78,7 @@ pub struct Server {
     failed: bool,
     open: bool,
     skipping: bool,
-    statements: HashMap<Vec<u8>, Vec<u8>>,
-    portals: HashMap<Vec<u8>, Portal>,
-    /// The statements prepared with SQL PREPARE, by name.
-    prepared: HashMap<Vec<u8>, Vec<u8>>,
+    named: NamedObjects,
     pub executed: Vec<Executed>,
     /// True if extended protocol messages have arrived since the last ReadyForQuery.
     in_series: bool,
@@ -144,8 +150,8 @@ impl Server {
             (asked(&self.out) || asked(&self.wire), "answers"),
             (self.open || self.failed, "a transaction"),
             (self.skipping || self.in_series, "a series"),
-            (!self.portals.is_empty(), "portals"),
-            (self.dirty || !self.prepared.is_empty(), "settings or names"),
+            (!self.named.portals.is_empty(), "portals"),
+            (self.dirty || !self.named.prepared.is_empty(), "settings or names"),
         ];
         all.into_iter().find_map(|(is_left, what)| is_left.then_some(what))
     }
@@ -262,7 +268,7 @@ impl Server {
     /// Ends the implicit transaction, unless a transaction block is open.
     fn end_implicit(&mut self) {
         if !self.open {
-            self.portals.clear();
+            self.named.portals.clear();
             self.reads.committed = self.reads.now;
         }
     }
@@ -287,8 +293,8 @@ impl Server {
         assert!(rest.is_empty(), "a Query of one text");
         let text = &self.text(text)[..];
         self.simple = true;
-        self.statements.remove(&b""[..]);
-        self.portals.remove(&b""[..]);
+        self.named.statements.remove(&b""[..]);
+        self.named.portals.remove(&b""[..]);
         if let Some(code) = self.refused(text, true) {
             return self.fail(code);
         }
@@ -313,7 +319,7 @@ impl Server {
         }
         if name.is_empty() {
             // Before anything can fail.
-            self.statements.remove(name);
+            self.named.statements.remove(name);
         }
         if !programs::is_one(text) {
             return self.fail("42601");
@@ -322,33 +328,35 @@ impl Server {
         if self.failed && !text.is_empty() && !programs::ends_transaction(text) {
             return self.fail("25P02");
         }
-        if !name.is_empty() && self.statements.contains_key(name) {
+        if !name.is_empty() && self.named.statements.contains_key(name) {
             return self.fail("42P05");
         }
-        self.statements.insert(name.to_vec(), text.to_vec());
+        self.named.statements.insert(name.to_vec(), text.to_vec());
         self.out.extend(frame(b'1', b""));
     }
 
     fn bind(&mut self, body: &[u8]) {
         let (portal, rest) = wire::text(body);
         let (name, _) = wire::text(rest);
-        let Some(text) = self.statements.get(name).cloned() else { return self.fail("26000") };
+        let Some(text) = self.named.statements.get(name).cloned() else {
+            return self.fail("26000");
+        };
         if self.failed && !programs::ends_transaction(&text) {
             return self.fail("25P02");
         }
-        if !portal.is_empty() && self.portals.contains_key(portal) {
+        if !portal.is_empty() && self.named.portals.contains_key(portal) {
             return self.fail("42P03");
         }
         let left = Some(programs::extended(&text));
-        self.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), left });
+        self.named.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), left });
         self.out.extend(frame(b'2', b""));
     }
 
     fn describe(&mut self, body: &[u8]) {
         let (name, _) = wire::text(&body[1..]);
         let found = match body[0] {
-            b'S' => self.statements.get(name).cloned().ok_or("26000"),
-            _ => self.portals.get(name).map(|portal| portal.text.clone()).ok_or("34000"),
+            b'S' => self.named.statements.get(name).cloned().ok_or("26000"),
+            _ => self.named.portals.get(name).map(|portal| portal.text.clone()).ok_or("34000"),
         };
         let text = match found {
             Ok(text) => text,
@@ -367,7 +375,7 @@ impl Server {
     fn execute(&mut self, body: &[u8]) {
         let (name, limit) = wire::text(body);
         let limit = u32::from_be_bytes(limit.try_into().expect("a limit"));
-        let Some(portal) = self.portals.get_mut(name) else { return self.fail("34000") };
+        let Some(portal) = self.named.portals.get_mut(name) else { return self.fail("34000") };
         let (text, statement) = (portal.text.clone(), portal.name.clone());
         let left = portal.left.take();
         if let Some(code) = self.refused(&text, true) {
@@ -420,8 +428,8 @@ impl Server {
     fn close(&mut self, body: &[u8]) {
         let (name, _) = wire::text(&body[1..]);
         match body[0] {
-            b'S' => drop(self.statements.remove(name)),
-            _ => drop(self.portals.remove(name)),
+            b'S' => drop(self.named.statements.remove(name)),
+            _ => drop(self.named.portals.remove(name)),
         }
         self.out.extend(frame(b'3', b""));
     }
@@ -462,7 +470,7 @@ impl Server {
             Act::Done(tag, change) => self.done(&tag, change),
             Act::Suspend(name, left) => {
                 self.out.extend(frame(b's', b""));
-                if let Some(portal) = self.portals.get_mut(&name) {
+                if let Some(portal) = self.named.portals.get_mut(&name) {
                     portal.left = Some(left);
                 }
             }
@@ -486,36 +494,37 @@ impl Server {
                 }
                 self.reads.committed = self.reads.now;
                 (self.open, self.failed) = (false, false);
-                self.portals.clear();
+                self.named.portals.clear();
             }
             Change::Setting => self.dirty = true,
             Change::Encoding(name) => {
                 self.dirty = true;
                 self.reads.now = if name == b"sjis" { "SJIS" } else { "UTF8" };
             }
-            Change::Prepare(name, text) => drop(self.prepared.insert(name, text)),
+            Change::Prepare(name, text) => drop(self.named.prepared.insert(name, text)),
             Change::Declare(name) => {
                 let left = Some(programs::extended(b"select 2"));
                 let portal = Portal { text: b"cursor".to_vec(), name: vec![], left };
-                self.portals.insert(name, portal);
+                self.named.portals.insert(name, portal);
             }
-            Change::ClosePortal(name) => drop(self.portals.remove(&name)),
+            Change::ClosePortal(name) => drop(self.named.portals.remove(&name)),
             Change::Fetch(name) => {
-                let text = self.portals.get(&name).map(|portal| portal.text.clone());
+                let text = self.named.portals.get(&name).map(|portal| portal.text.clone());
                 self.run_indirectly(text, "34000");
             }
             Change::Deallocate(name) if name == b"all" => {
-                self.statements.retain(|name, _| name.is_empty());
-                self.prepared.clear();
+                self.named.statements.retain(|name, _| name.is_empty());
+                self.named.prepared.clear();
             }
             Change::Deallocate(name) => {
-                let known = self.statements.remove(&name).or(self.prepared.remove(&name));
+                let known =
+                    self.named.statements.remove(&name).or(self.named.prepared.remove(&name));
                 if known.is_none() {
                     return self.fail("26000");
                 }
             }
             Change::Execute(name) => {
-                let text = self.prepared.get(&name).cloned();
+                let text = self.named.prepared.get(&name).cloned();
                 self.run_indirectly(text, "26000");
             }
         }

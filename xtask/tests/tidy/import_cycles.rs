@@ -1,6 +1,4 @@
-//! Checks that the modules of the control plane's shell have no import cycle.
-
-#![allow(clippy::expect_used)] // a test
+//! Checks that the directories of a crate have no import cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,9 +11,12 @@ type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 fn read(directory: &Path, prefix: &str, modules: &mut BTreeMap<String, String>) {
     for path in fs::read_dir(directory).expect("a directory").flatten().map(|it| it.path()) {
         let name = format!("{prefix}::{}", path.file_stem().expect("a name").display());
+        if name.ends_with("tests") || name.ends_with("::testing") {
+            continue;
+        }
         if path.is_dir() {
             read(&path, &name, modules);
-        } else if !name.ends_with("::tests") {
+        } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(&path).expect("a source file");
             let lines = text
                 .lines()
@@ -82,9 +83,8 @@ fn by_directory(files: &ImportGraph) -> ImportGraph {
 
 #[test]
 fn the_control_plane_has_no_import_cycle() {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").expect("Cargo runs the test");
     let mut modules = BTreeMap::new();
-    read(&Path::new(&root).join("../control-plane/src"), "crate", &mut modules);
+    read(&crate::root().join("control-plane/src"), "crate", &mut modules);
     let files = imports(&modules);
     let directories = by_directory(&files);
     let importers = directories.iter().filter(|it| it.1.contains("grpc")).map(|it| it.0);
@@ -93,4 +93,21 @@ fn the_control_plane_has_no_import_cycle() {
 
     modules.insert("crate::pki::keys".to_owned(), "use crate::{leader, ids};".to_owned());
     assert!(cyclic(by_directory(&imports(&modules))).contains(&"pki".to_owned()), "control");
+}
+
+#[test]
+fn the_directories_of_the_edge_and_the_analyzer_have_no_import_cycle() {
+    for package in [
+        "core/sql",
+        "edge-proxy",
+        "edge-proxy/enforcement",
+        "edge-proxy/mcp",
+        "edge-proxy/postgres",
+    ] {
+        let mut modules = BTreeMap::new();
+        read(&crate::root().join(package).join("src"), "crate", &mut modules);
+        let directories = by_directory(&imports(&modules));
+        assert!(directories.values().flatten().count() > 10, "control: {package}");
+        assert_eq!(cyclic(directories), [""; 0], "{package}");
+    }
 }

@@ -1,0 +1,297 @@
+//! Checks the shape of the code base: the crate graph, module docs, type names and size limits.
+
+mod crate_graph;
+mod import_cycles;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The longest file, in lines.
+const FILE_LINES_MAX: usize = 600;
+/// The longest function, in lines from `fn` to its closing brace.
+const FUNCTION_LINES_MAX: usize = 70;
+/// Functions over the limit. Do not add to this list.
+const LONG_FUNCTIONS: &[&str] =
+    &["core/classify/tests/it/tables.rs: the_shop_of_the_tour", "edge-proxy/src/app.rs: start"];
+
+/// The most fields in one struct.
+const FIELDS_MAX: usize = 20;
+/// Plain data over the limit: table rows, configuration files and sets of counters. Do not add to this list.
+const WIDE_TYPES: &[&str] = &[
+    "audit-lake/store/src/records/row.rs: RecordRow",
+    "cli/src/planes/options.rs: EdgeFile",
+    "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
+    "edge-proxy/src/telemetry/metrics.rs: EdgeMetrics",
+];
+
+/// The most Rust and Python files in one directory.
+const DIRECTORY_FILES_MAX: usize = 25;
+
+/// The most methods of one type. A free function counts if the type is its first parameter.
+const METHODS_MAX: usize = 80;
+/// Plain data that many free functions take as their input. Only their own methods count. Do not add to this list.
+const PLAIN_INPUTS: &[&str] =
+    &["audit-lake/pg-dialect: CallArgs", "cli: ClientSettings", "control-plane/core: ControlState"];
+
+fn root() -> PathBuf {
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("Cargo runs the test")).join("..")
+}
+
+/// Returns the files below `directory`, relative to the repository root. Skips hidden directories
+/// and build output.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(directory)).expect("a directory").flatten() {
+        let name = entry.file_name();
+        if !entry.path().is_dir() {
+            found.push(directory.join(name));
+        } else if name != "target" && !name.to_string_lossy().starts_with('.') {
+            found.extend(files(&directory.join(name)));
+        }
+    }
+    found
+}
+
+/// Returns the path and the text of every Rust file.
+fn sources() -> Vec<(String, String)> {
+    let read = |path: PathBuf| {
+        (path.display().to_string(), fs::read_to_string(root().join(path)).expect("a source file"))
+    };
+    let is_rust = |path: &PathBuf| path.extension().is_some_and(|e| e == "rs");
+    files(Path::new("")).into_iter().filter(is_rust).map(read).collect()
+}
+
+#[test]
+fn the_client_depends_on_the_operating_system_in_one_module() {
+    let client =
+        ["cli/src/", "node/src/", "core/", "proto/", "edge-proxy/mcp/", "audit-lake/client/"];
+    let others = [
+        "node/src/platform/",
+        "core/testkit/",
+        "cli/src/dev/",
+        "cli/src/setup/machine.rs",
+        "cli/src/planes/lake.rs",
+        "cli/src/planes/sd_notify.rs",
+        "cli/src/commands/harden/apply.rs",
+    ];
+    let is_in = |path: &str, all: &[&str]| all.iter().any(|it| path.starts_with(it));
+    for (path, text) in sources()
+        .into_iter()
+        .filter(|(it, _)| it.contains("/src/") && is_in(it, &client) && !is_in(it, &others))
+    {
+        // Leave out each top-level item that needs a feature or is a test.
+        let items = text.split("\n}\n").filter(|it| {
+            !it.contains("\n#[cfg(test)]\nmod")
+                && !it.contains("\")]\nfn")
+                && !it.contains("\")]\npub(crate) fn")
+        });
+        let code: String = items.collect();
+        let found = ["std::os::", "rustix::", "libc::", "signal::unix", "\"/proc/"]
+            .into_iter()
+            .find(|it| code.contains(it));
+        assert_eq!(found, None, "{path}: move this to writ_node::platform");
+    }
+}
+
+#[test]
+fn directories_are_small() {
+    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
+    for path in files(Path::new("")) {
+        if path.extension().is_some_and(|e| e == "rs" || e == "py") {
+            *counts.entry(path.parent().expect("a directory").to_owned()).or_default() += 1;
+        }
+    }
+    assert!(counts.contains_key(Path::new("core/model/src")), "control");
+    counts.retain(|_, count| *count > DIRECTORY_FILES_MAX);
+    assert!(counts.is_empty(), "group the files by subject in subdirectories: {counts:?}");
+}
+
+#[test]
+fn type_names_are_unique_within_a_crate() {
+    let mut defined = BTreeMap::new();
+    for (file, text) in sources() {
+        let Some((package, module)) = file.split_once("/src/") else { continue };
+        if module.starts_with("bin/") || file.split('/').any(|it| it.starts_with("test")) {
+            continue;
+        }
+        for name in text.lines().filter_map(type_defined_by) {
+            if let Some(other) = defined.insert((package.to_owned(), name.to_owned()), file.clone())
+            {
+                panic!("{name} is defined in both {other} and {file}; rename one of them");
+            }
+        }
+    }
+    assert!(defined.contains_key(&("core/sql".to_owned(), "Analyzer".to_owned())), "control");
+}
+
+/// Returns the name of the top-level struct, enum or trait whose definition starts on `line`.
+fn type_defined_by(line: &str) -> Option<&str> {
+    let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
+    matches!(words.next()?, "struct" | "enum" | "trait").then_some(())?;
+    words.next()?.split(['(', '<', ';', ':']).next()
+}
+
+#[test]
+fn types_have_few_methods() {
+    let (sources, mut counts) = (sources(), BTreeMap::<String, usize>::new());
+    let in_crates =
+        || sources.iter().filter_map(|(file, text)| Some((file.split_once("/src/")?.0, text)));
+    let ours: BTreeSet<&str> =
+        in_crates().flat_map(|it| it.1.lines()).filter_map(type_defined_by).collect();
+    for (package, text) in in_crates() {
+        for (name, is_free) in receivers(text).into_iter().filter(|it| ours.contains(it.0)) {
+            let name = format!("{package}: {name}");
+            let counts_here = !(is_free && PLAIN_INPUTS.contains(&&*name));
+            *counts.entry(name).or_default() += usize::from(counts_here);
+        }
+    }
+    assert!(counts["edge-proxy/postgres: Session"] > 40, "control");
+    counts.retain(|_, count| *count > METHODS_MAX);
+    assert!(counts.is_empty(), "move state and its logic to a type of their own: {counts:?}");
+}
+
+/// Returns the type of each method's receiver, and of each free function's first parameter with `true`.
+fn receivers(text: &str) -> Vec<(&str, bool)> {
+    fn type_name(text: &str) -> &str {
+        let text = text.trim_start_matches('&').trim_start_matches("Arc<");
+        let mut words = text.split([' ', '<', '>', ',', ')', '\n']);
+        let path = words.find(|it| *it != "mut" && !it.starts_with('\'')).unwrap_or_default();
+        path.rsplit("::").next().unwrap_or_default()
+    }
+    let is_function =
+        |line: &str| !line.starts_with([' ', '/']) && line.split(' ').take(5).any(|it| it == "fn");
+    let (mut found, mut owner, mut rest) = (Vec::new(), None, text);
+    for line in text.split_inclusive('\n') {
+        if let Some(header) = line.strip_prefix("impl") {
+            let start = if header.starts_with('<') { "> " } else { " " };
+            let target = header.split_once(" for ").or(header.split_once(start));
+            owner = target.filter(|_| !line.ends_with("}\n")).map(|it| type_name(it.1));
+        } else if line.starts_with('}') {
+            owner = None;
+        } else if line.strip_prefix("    ").is_some_and(is_function) {
+            found.extend(owner.map(|it| (it, false)));
+        } else if is_function(line) {
+            let parameters =
+                rest.split_once("fn ").and_then(|it| it.1.split_once('(')?.1.split(')').next());
+            found.extend(
+                parameters.and_then(|it| it.split_once(": ")).map(|it| (type_name(it.1), true)),
+            );
+        }
+        rest = &rest[line.len()..];
+    }
+    found
+}
+
+#[test]
+fn the_method_counter_includes_free_functions() {
+    let text = "impl<G: B> A<G> {\n    /// A fn.\n    pub fn a() {\n        fn inner() {}\n    }\n}\n\
+                impl T for B {\n    fn b() {}\n}\nfn c() {}\npub(crate) fn d<G: B>(\n    a: &'a mut A<G>,\n) {}\n";
+    assert_eq!(receivers(text), [("A", false), ("B", false), ("A", true)]);
+}
+
+#[test]
+fn every_file_says_what_it_is_for_and_is_short() {
+    for (name, text) in sources() {
+        assert!(
+            text.lines().next().is_some_and(|line| line.starts_with("//!")),
+            "{name} has no //! line"
+        );
+        let lines = text.lines().count();
+        assert!(lines <= FILE_LINES_MAX, "{name} has {lines} lines; split it by topic");
+    }
+}
+
+#[test]
+fn functions_are_short() {
+    let mut long = BTreeSet::new();
+    for (file, text) in sources() {
+        for (name, lines) in functions(&text) {
+            if lines > FUNCTION_LINES_MAX {
+                long.insert(format!("{file}: {name}"));
+            }
+        }
+    }
+    let known: BTreeSet<String> = LONG_FUNCTIONS.iter().map(ToString::to_string).collect();
+    assert_eq!(long, known, "split new ones; take those that got shorter off the list");
+}
+
+/// Returns each function and its length in lines. Relies on the indentation of rustfmt.
+fn functions(text: &str) -> Vec<(String, usize)> {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut found = Vec::new();
+    for (start, line) in lines.iter().enumerate() {
+        let code = line.trim_start();
+        let indent = line.len() - code.len();
+        let words: Vec<&str> = code.split_whitespace().take(5).collect();
+        let Some(at) = words.iter().position(|w| *w == "fn") else { continue };
+        let modifiers = |w: &&str| {
+            matches!(*w, "pub" | "async" | "const" | "unsafe" | "pub(crate)" | "pub(super)")
+        };
+        if !words[..at].iter().all(modifiers) {
+            continue;
+        }
+        let name = words.get(at + 1).map_or("", |w| w.split(['(', '<']).next().unwrap_or(""));
+        let opens = lines[start..].iter().find(|l| l.ends_with(['{', ';', '}']));
+        if !opens.is_some_and(|l| l.ends_with('{')) {
+            continue; // a declaration, or all on one line
+        }
+        let closing = format!("{}}}", " ".repeat(indent));
+        if let Some(length) = lines[start..].iter().position(|l| *l == closing) {
+            found.push((name.to_owned(), length + 1));
+        }
+    }
+    found
+}
+
+#[test]
+fn the_function_counter_counts() {
+    let text = "    pub(crate) fn a(\n        x: u8,\n    ) {\n        b();\n    }\nfn c() {\n}\n    fn d();\n    fn e() {}\n    }\n";
+    assert_eq!(functions(text), [("a".to_owned(), 5), ("c".to_owned(), 2)]);
+}
+
+#[test]
+fn types_are_small() {
+    let mut wide = BTreeSet::new();
+    for (file, text) in sources() {
+        for (name, fields) in structs(&text) {
+            if fields > FIELDS_MAX {
+                wide.insert(format!("{file}: {name}"));
+            }
+        }
+    }
+    let known: BTreeSet<String> = WIDE_TYPES.iter().map(ToString::to_string).collect();
+    assert_eq!(
+        wide, known,
+        "give parts of new ones a type of their own; take smaller ones off the list"
+    );
+}
+
+/// Returns each struct and its number of named fields. Relies on the indentation of rustfmt.
+fn structs(text: &str) -> Vec<(String, usize)> {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut found = Vec::new();
+    for (start, line) in lines.iter().enumerate() {
+        let code = line.trim_start();
+        let indent = line.len() - code.len();
+        let mut words = code.split_whitespace().skip_while(|word| word.starts_with("pub"));
+        if words.next() != Some("struct") || !line.ends_with('{') {
+            continue;
+        }
+        let name = words.next().map_or("", |w| w.split(['(', '<']).next().unwrap_or(""));
+        let (closing, within) = (format!("{}}}", " ".repeat(indent)), " ".repeat(indent + 4));
+        let body = lines[start + 1..].iter().take_while(|line| **line != closing);
+        let is_field = |line: &&&str| {
+            let inner = line.strip_prefix(&*within).unwrap_or("#");
+            !inner.starts_with([' ', '/', '#', '}', '>', ')'])
+        };
+        found.push((name.to_owned(), body.filter(is_field).count()));
+    }
+    found
+}
+
+#[test]
+fn the_field_counter_counts() {
+    let text = "pub struct A<T> {\n    /// Doc.\n    pub a: T,\n    #[x]\n    b: Vec<\n        u8,\n    >,\n}\nstruct B(u8);\n";
+    assert_eq!(structs(text), [("A".to_owned(), 2)]);
+}
