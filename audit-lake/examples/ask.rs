@@ -40,22 +40,26 @@ fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// Returns this process's peak memory use since [`forget_peak`], as reported by Linux.
-fn peak() -> String {
+/// Returns this process's peak memory use since [`reset_peak_memory`], as reported by Linux.
+fn peak_memory() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
     line.map_or_else(|| "?".to_owned(), |line| line.replace("VmHWM:", "").trim().to_owned())
 }
 
-fn forget_peak() {
+fn reset_peak_memory() {
     // Where it cannot be forgotten, the peak is that of all before too.
     let _refused = std::fs::write("/proc/self/clear_refs", "5");
 }
 
 /// Runs `sql` `times` times, and returns the shortest time and the result.
-async fn timed(lake: &Lake, sql: &str, times: u32) -> Result<(Duration, Vec<RecordBatch>), Error> {
+async fn time_query(
+    lake: &Lake,
+    sql: &str,
+    times: u32,
+) -> Result<(Duration, Vec<RecordBatch>), Error> {
     let (mut best, mut rows) = (Duration::MAX, Vec::new());
-    forget_peak();
+    reset_peak_memory();
     for _ in 0..times {
         let begin = Instant::now();
         rows = lake.engine().query(sql).await?;
@@ -81,8 +85,8 @@ async fn main() -> Result<(), Error> {
     let lake = Lake::open(&config, Arc::new(now)).await?;
     if let Some(own) = own {
         for sql in own.split_terminator(";\n") {
-            let (best, rows) = timed(&lake, sql, times).await?;
-            println!("{}\n{best:.1?}, {}", pretty_format_batches(&rows)?, peak());
+            let (best, rows) = time_query(&lake, sql, times).await?;
+            println!("{}\n{best:.1?}, {}", pretty_format_batches(&rows)?, peak_memory());
         }
         return Ok(lake.close().await?);
     }
@@ -108,14 +112,19 @@ async fn main() -> Result<(), Error> {
         let mut values: Vec<(&str, &str)> = question.parameters.iter().filter_map(said).collect();
         values.push(("since", SINCE));
         let sql = question.sql(&values)?;
-        let (best, rows) = timed(&lake, &sql, times).await?;
+        let (best, rows) = time_query(&lake, &sql, times).await?;
         let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
         let (name, seconds) = (question.name, best.as_secs_f64());
         asked.push(
             serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
         );
         logarithms += best.as_secs_f64().ln();
-        println!("{:>2}  {:<18} {best:>10.1?} {rows:>8} {:>12}", place + 1, question.name, peak());
+        println!(
+            "{:>2}  {:<18} {best:>10.1?} {rows:>8} {:>12}",
+            place + 1,
+            question.name,
+            peak_memory()
+        );
     }
     let mean = Duration::from_secs_f64((logarithms / QUESTIONS.len() as f64).exp());
     println!("geometric mean {mean:.1?}");

@@ -65,7 +65,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn read(mut arguments: impl Iterator<Item = String>) -> Result<Self, Error> {
+    fn from_args(mut arguments: impl Iterator<Item = String>) -> Result<Self, Error> {
         let directory = arguments.next().ok_or("name a directory")?.into();
         let mut wanted = Self {
             directory,
@@ -101,7 +101,7 @@ struct Source {
 }
 
 impl Source {
-    fn frame(&mut self, at: u64, body: RecordBody) -> Result<ChainedRecord, Error> {
+    fn chain_record(&mut self, at: u64, body: RecordBody) -> Result<ChainedRecord, Error> {
         let at = Timestamp(i64::try_from(at)?);
         let (source, seq) = (self.name.clone(), self.chain.seq + 1);
         let bytes = Record { source, seq, at, body }.to_bytes_apart(rand::random());
@@ -111,41 +111,41 @@ impl Source {
 
     /// Returns the records of statement `n`: its intent, its outcome and any other records due at
     /// that time.
-    fn statement(&mut self, n: u64, text: usize) -> Result<Vec<ChainedRecord>, Error> {
+    fn statement_records(&mut self, n: u64, text: usize) -> Result<Vec<ChainedRecord>, Error> {
         let at = BEGIN_US + n * STEP_US;
         let id = format!("st-{n:016}");
         let mut framed = Vec::new();
         if n.is_multiple_of(SESSION) {
             let opened = SessionOpened {
                 controls: None,
-                session: session(n)?,
+                session: session_profile(n)?,
                 authentication: "token".into(),
                 tls: true,
                 epoch: Epoch(1),
             };
-            framed.push(self.frame(at, RecordBody::SessionOpened(opened))?);
+            framed.push(self.chain_record(at, RecordBody::SessionOpened(opened))?);
         }
-        framed.push(self.frame(at, intent(&id, n, text)?)?);
-        framed.push(self.frame(at + 900, outcome(&id, n)?)?);
+        framed.push(self.chain_record(at, intent_body(&id, n, text)?)?);
+        framed.push(self.chain_record(at + 900, outcome_body(&id, n)?)?);
         if n % SESSION == SESSION - 1 {
-            let session = session(n)?.session;
+            let session = session_profile(n)?.session;
             let closed = SessionClosed {
                 session,
                 reason: "terminated".into(),
                 statements: SESSION,
                 duration_us: 60_000_000,
             };
-            framed.push(self.frame(at + 1_000, RecordBody::SessionClosed(closed))?);
+            framed.push(self.chain_record(at + 1_000, RecordBody::SessionClosed(closed))?);
         }
         if n.is_multiple_of(FAILED_LOGIN) {
             let refused = ConnectionRefused {
-                client_address: format!("10.9.0.{}:50000", mixed(n) % 250),
-                user: format!("u{}", mixed(n) % PEOPLE),
+                client_address: format!("10.9.0.{}:50000", pseudo_random(n) % 250),
+                user: format!("u{}", pseudo_random(n) % PEOPLE),
                 database: "shop".into(),
                 sqlstate: "28P01".into(),
                 reason: "wrong password".into(),
             };
-            framed.push(self.frame(at + 1_100, RecordBody::ConnectionRefused(refused))?);
+            framed.push(self.chain_record(at + 1_100, RecordBody::ConnectionRefused(refused))?);
         }
         Ok(framed)
     }
@@ -153,14 +153,14 @@ impl Source {
 
 /// Returns the control plane's events up to statement `end`: the users first, then periodic
 /// approvals.
-fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
+fn control_events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     let mut events = Vec::new();
     for n in 0..PEOPLE + IDLE {
         let payload = format!(r#"{{"principal":{{"id":"user:u{n}","groups":["dev"]}}}}"#);
         events.push((BEGIN_US, "principal_added", payload));
     }
     for n in (0..end).step_by(usize::try_from(APPROVAL)?) {
-        let (at, any) = (BEGIN_US + n * STEP_US, mixed(n));
+        let (at, any) = (BEGIN_US + n * STEP_US, pseudo_random(n));
         let (asks, votes) = (any % PEOPLE, (any / PEOPLE) % PEOPLE);
         let request = format!(
             r#"{{"id":"apr-{n}","request":{{"principal":"user:u{asks}","database":"shop","environment":"prod",
@@ -175,7 +175,7 @@ fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     }
     let framed = (1..).zip(events).map(|(event_seq, (at, kind, payload))| {
         let (kind, actor, hash) = (kind.to_owned(), "user:u0".to_owned(), [7; 32]);
-        control.frame(
+        control.chain_record(
             at,
             RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }),
         )
@@ -184,9 +184,9 @@ fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
 }
 
 /// Returns the session of statement `n`.
-fn session(n: u64) -> Result<SessionProfile, Error> {
+fn session_profile(n: u64) -> Result<SessionProfile, Error> {
     let first = n - n % SESSION;
-    let any = mixed(first);
+    let any = pseudo_random(first);
     let person = any % PEOPLE;
     let is_agent = any.is_multiple_of(OF_AGENTS);
     let on_behalf_of = if is_agent { vec![format!("user:u{person}").parse()?] } else { vec![] };
@@ -204,14 +204,14 @@ fn session(n: u64) -> Result<SessionProfile, Error> {
 }
 
 /// Returns a deterministic pseudo-random number for `n`.
-fn mixed(n: u64) -> u64 {
+fn pseudo_random(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     n ^ (n >> 31)
 }
 
-fn intent(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
-    let any = mixed(n);
+fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
+    let any = pseudo_random(n);
     let table = any % 40;
     let is_refused = any.is_multiple_of(REFUSED);
     let column = |name: &str, tag: Option<&str>| -> Result<ColumnUse, Error> {
@@ -254,7 +254,7 @@ fn intent(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
     };
     Ok(RecordBody::Intent(Intent {
         statement: id.parse()?,
-        session: session(n)?,
+        session: session_profile(n)?,
         profile,
         protocol: ProtocolKind::Simple,
         effect: if is_refused { StatementEffect::Withheld } else { StatementEffect::Forwarded },
@@ -264,8 +264,8 @@ fn intent(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
     }))
 }
 
-fn outcome(id: &str, n: u64) -> Result<RecordBody, Error> {
-    let any = mixed(n);
+fn outcome_body(id: &str, n: u64) -> Result<RecordBody, Error> {
+    let any = pseudo_random(n);
     let sqlstate = any.is_multiple_of(FAILS).then(|| "42P01".to_owned());
     Ok(RecordBody::Outcome(Outcome {
         statement: id.parse()?,
@@ -278,7 +278,7 @@ fn outcome(id: &str, n: u64) -> Result<RecordBody, Error> {
     }))
 }
 
-async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
+async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
     let source = |n| Source { name: format!("edge-{n}"), chain: ChainState::default() };
     let mut sources: Vec<Source> = (0..wanted.sources).map(source).collect();
     for source in &mut sources {
@@ -286,7 +286,7 @@ async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
     }
     let mut control = Source { name: "control-plane:1".into(), chain: ChainState::default() };
     control.chain = ingest.resume(&control.name).await?;
-    for framed in events(&mut control, wanted.statements)?.chunks(1_000) {
+    for framed in control_events(&mut control, wanted.statements)?.chunks(1_000) {
         ingest.append(&control.name, framed.to_vec()).await?;
     }
     let (mut next, mut waiting) = (0, std::collections::VecDeque::new());
@@ -294,7 +294,7 @@ async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
         for source in &mut sources {
             let mut framed = Vec::new();
             for n in next..(next + wanted.batch).min(wanted.statements) {
-                framed.extend(source.statement(n, wanted.text)?);
+                framed.extend(source.statement_records(n, wanted.text)?);
             }
             next += wanted.batch;
             if framed.is_empty() {
@@ -315,12 +315,15 @@ async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
 }
 
 /// Returns the number and total size of the files below `directory`.
-fn size(directory: &Path) -> std::io::Result<(u64, u64)> {
+fn directory_usage(directory: &Path) -> std::io::Result<(u64, u64)> {
     let (mut files, mut bytes) = (0, 0);
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let (more, their_bytes) =
-            if entry.path().is_dir() { size(&entry.path())? } else { (1, entry.metadata()?.len()) };
+        let (more, their_bytes) = if entry.path().is_dir() {
+            directory_usage(&entry.path())?
+        } else {
+            (1, entry.metadata()?.len())
+        };
         files += more;
         bytes += their_bytes;
     }
@@ -328,14 +331,14 @@ fn size(directory: &Path) -> std::io::Result<(u64, u64)> {
 }
 
 /// Returns this process's peak memory use, as reported by Linux.
-fn peak() -> String {
+fn peak_memory() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
     line.map_or_else(|| "?".to_owned(), |line| line.replace("VmHWM:", "").trim().to_owned())
 }
 
 /// Returns the CPU time, in seconds, of the process or thread at `/proc/{of}`.
-fn busy(of: &str) -> Result<f64, Error> {
+fn cpu_seconds(of: &str) -> Result<f64, Error> {
     let stat = std::fs::read_to_string(format!("/proc/{of}/stat"))?;
     // After the name: its own time and the kernel's are the twelfth and thirteenth, in hundredths.
     let fields = stat.rsplit_once(") ").ok_or("no times")?.1.split(' ').skip(11).take(2);
@@ -343,7 +346,7 @@ fn busy(of: &str) -> Result<f64, Error> {
 }
 
 /// Returns the number of bytes that this process has written, as reported by Linux.
-fn written() -> Result<f64, Error> {
+fn bytes_written() -> Result<f64, Error> {
     let said = std::fs::read_to_string("/proc/self/io")?;
     Ok(said.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no count")?.parse()?)
 }
@@ -355,15 +358,15 @@ fn now() -> Timestamp {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let wanted = Wanted::read(std::env::args().skip(1))?;
+    let wanted = Wanted::from_args(std::env::args().skip(1))?;
     let (tables, key) =
         (wanted.directory.join("tables"), wanted.directory.join("keys/checkpoint.key"));
     let mut config = StorageConfig::new(tables, key);
-    config.cadence.checkpoint /= wanted.faster;
-    config.merged_kept /= wanted.faster;
-    config.derives = wanted.derives;
+    config.intervals.checkpoint /= wanted.faster;
+    config.replaced_file_ttl /= wanted.faster;
+    config.derives_tables = wanted.derives;
     if wanted.waiting == 0 {
-        config.cadence.commit = Duration::ZERO;
+        config.intervals.commit = Duration::ZERO;
     }
     let begin = Instant::now();
     let lake = Lake::open(&config, Arc::new(now)).await?;
@@ -371,16 +374,16 @@ async fn main() -> Result<(), Error> {
         let (took, status) = (begin.elapsed(), lake.status());
         println!(
             "opened in {took:.1?} and {}: {} records in {} files, {} files in all",
-            peak(),
+            peak_memory(),
             status.records,
             status.files,
-            size(&config.directory)?.0
+            directory_usage(&config.directory)?.0
         );
         return Ok(lake.close().await?);
     }
-    fill(&lake.ingest(), &wanted).await?;
+    fill_lake(&lake.ingest(), &wanted).await?;
     // This thread has made the records, which is the edges' work.
-    let (took, own) = (begin.elapsed(), busy("self")? - busy("thread-self")?);
+    let (took, own) = (begin.elapsed(), cpu_seconds("self")? - cpu_seconds("thread-self")?);
     let status = lake.status();
     lake.close().await?;
     let records = status.records as f64;
@@ -391,11 +394,11 @@ async fn main() -> Result<(), Error> {
         100.0 - 100.0 * status.underived_records as f64 / records
     );
     println!("each record was written {:.1} times", status.written_records as f64 / records);
-    let (files, bytes) = size(&config.directory)?;
-    let times = written()? / bytes as f64;
+    let (files, bytes) = directory_usage(&config.directory)?;
+    let times = bytes_written()? / bytes as f64;
     println!(
         "{files} files, {bytes} bytes, {times:.1} times as many written with footers and log; peak memory {}",
-        peak()
+        peak_memory()
     );
     // In a process of its own, which has no memory from before.
     let again = std::process::Command::new(std::env::current_exe()?)

@@ -64,7 +64,7 @@ pub struct LakeConfig {
     /// The join token, needed only at the first start.
     pub join_token: Option<String>,
     /// The commit and checkpoint intervals.
-    pub cadence: CommitIntervals,
+    pub intervals: CommitIntervals,
     /// The retention rule for records.
     pub retention: RetentionConfig,
     /// The workers across which large queries are distributed.
@@ -86,10 +86,10 @@ pub struct RunningLake {
     sql_address: SocketAddr,
     metrics_address: Option<SocketAddr>,
     lake: Option<Lake>,
-    ends: Arc<OwnChainEndFile>,
+    chain_end_file: Arc<OwnChainEndFile>,
     usage: Arc<PortUsage>,
     public_key: PublicKey,
-    followed: FollowerHandle,
+    follower: FollowerHandle,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -124,8 +124,8 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     };
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
-    let lake = Lake::open(&config.storage(), Arc::clone(&ports.clock)).await?;
-    let configs = tls::configs(&identity)?;
+    let lake = Lake::open(&config.storage_config(), Arc::clone(&ports.clock)).await?;
+    let configs = tls::build_configs(&identity)?;
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) =
         ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
@@ -137,18 +137,18 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let engine = lake.engine();
     let shared = lake.shared();
     let mut running = RunningLake {
-        ingest_address: address(&ingest_listener, "ingest_listen")?,
-        sql_address: address(&sql_listener, "sql_listen")?,
+        ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
+        sql_address: bound_address(&sql_listener, "sql_listen")?,
         metrics_address: metrics_listener.as_ref().and_then(|l| l.local_addr().ok()),
         public_key: lake.public_key(),
         lake: Some(lake),
-        ends,
+        chain_end_file: ends,
         usage: Arc::default(),
-        followed,
+        follower: followed,
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
-    running.run_sql(&engine, supervisor, config.workers);
+    running.supervise_sql(&engine, supervisor, config.workers);
     if let Some(listener) = metrics_listener {
         running.serve_metrics(listener, shared);
     }
@@ -173,12 +173,17 @@ fn node_config(config: &LakeConfig) -> NodeConfig {
 impl LakeConfig {
     /// Returns the lake's storage configuration.
     #[must_use]
-    pub fn storage(&self) -> StorageConfig {
+    pub fn storage_config(&self) -> StorageConfig {
         let directory = self.data_dir.join(TABLES_DIRECTORY);
         let key_file = self.data_dir.join(CHECKPOINT_KEY_FILE);
-        let (cadence, retention) = (self.cadence, self.retention.clone());
+        let (cadence, retention) = (self.intervals, self.retention.clone());
         let bucket = self.bucket.clone();
-        StorageConfig { bucket, cadence, retention, ..StorageConfig::new(directory, key_file) }
+        StorageConfig {
+            bucket,
+            intervals: cadence,
+            retention,
+            ..StorageConfig::new(directory, key_file)
+        }
     }
 }
 
@@ -190,7 +195,7 @@ pub(crate) fn follow_ports(clock: &Clock) -> FollowPorts {
     }
 }
 
-pub(crate) fn address(
+pub(crate) fn bound_address(
     listener: &TcpListener,
     option: &'static str,
 ) -> Result<SocketAddr, LakeError> {
@@ -204,7 +209,7 @@ pub(crate) fn address(
 impl RunningLake {
     /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
     /// process runs SQL.
-    fn run_sql(
+    fn supervise_sql(
         &self,
         engine: &SqlEngine,
         supervisor: Option<SessionSupervisors>,
@@ -214,7 +219,7 @@ impl RunningLake {
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
-            self.spawn(WorkerRoster::follow(team, &self.followed, move |roster| match &here {
+            self.spawn(WorkerRoster::follow(team, &self.follower, move |roster| match &here {
                 Some(workers) => workers.set(roster),
                 None => drop(rosters.send_replace(roster)),
             }));
@@ -234,18 +239,18 @@ impl RunningLake {
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
         let (end_sessions, _) = broadcast::channel(END_SESSIONS_MAX);
-        let commands = std::mem::replace(&mut self.followed.commands, mpsc::channel(1).1);
+        let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
         self.spawn(end_sessions_on_command(commands, end_sessions.clone()));
-        let identity = self.followed.identity.clone();
-        self.tasks.spawn(tls::follow(identity, ingest_tls, sql_tls, self.stop.clone()));
+        let identity = self.follower.identity.clone();
+        self.tasks.spawn(tls::apply_renewals(identity, ingest_tls, sql_tls, self.stop.clone()));
         if let Some(lake) = &self.lake {
-            let config = self.followed.config.clone();
+            let config = self.follower.config.clone();
             let stop = self.stop.clone();
             let serving =
                 grpc::serve(ingest_listener, lake.ingest(), config, ingest_tls_seen, stop);
             self.tasks.spawn(serving);
         }
-        let authenticator = Arc::new(TokenAuthenticator::of(&self.followed));
+        let authenticator = Arc::new(TokenAuthenticator::from_follower(&self.follower));
         let connector = Arc::new(connector);
         let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
         let ports =
@@ -255,7 +260,7 @@ impl RunningLake {
     }
 
     fn serve_metrics(&self, listener: TcpListener, lake: Arc<LakeState>) {
-        let config = self.followed.config.clone();
+        let config = self.follower.config.clone();
         let not_ready = move || {
             (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in")
         };
@@ -306,7 +311,7 @@ impl RunningLake {
     /// Returns true once the lake has a configuration. Nobody can log in before that.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.followed.config.borrow().epoch.0 > 0
+        self.follower.config.borrow().epoch.0 > 0
     }
 
     /// Returns when the lake has stopped serving.
@@ -316,9 +321,9 @@ impl RunningLake {
 
     /// Waits until another lake has taken over the bucket, and returns the error to show the
     /// operator.
-    pub async fn superseded(&self) -> StoreError {
+    pub async fn wait_superseded(&self) -> StoreError {
         match &self.lake {
-            Some(lake) => lake.superseded().await,
+            Some(lake) => lake.wait_superseded().await,
             None => std::future::pending().await,
         }
     }
@@ -331,7 +336,7 @@ impl RunningLake {
         if let Some(lake) = self.lake.take() {
             lake.close().await?;
         }
-        self.ends.finish();
+        self.chain_end_file.finish();
         Ok(())
     }
 

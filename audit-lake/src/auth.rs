@@ -19,20 +19,20 @@ pub(crate) const CONFIGURATION_AGE_MAX: DurationMs = DurationMs::from_seconds(3_
 pub(crate) struct TokenAuthenticator {
     pub(crate) config: watch::Receiver<Arc<EdgeConfig>>,
     /// The time of the last contact with the control plane.
-    pub(crate) last_heard: watch::Receiver<LastContact>,
+    pub(crate) last_contact: watch::Receiver<LastContact>,
     /// Set once this lake is removed from the fleet, after which it gets no more access updates.
     pub(crate) removed: watch::Receiver<Option<NodeRemoval>>,
 }
 
 impl TokenAuthenticator {
     /// Creates an authenticator that uses the followed configuration.
-    pub(crate) fn of(followed: &FollowerHandle) -> Self {
+    pub(crate) fn from_follower(followed: &FollowerHandle) -> Self {
         let FollowerHandle { config, last_heard, removed, .. } = followed;
-        Self { config: config.clone(), last_heard: last_heard.clone(), removed: removed.clone() }
+        Self { config: config.clone(), last_contact: last_heard.clone(), removed: removed.clone() }
     }
 
     /// Returns the configuration, if it is fresh enough to authorize readers.
-    pub(crate) fn current(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
+    pub(crate) fn fresh_config(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
         if let Some(removal) = *self.removed.borrow() {
             let text = format!(
                 "this lake no longer accepts queries: {removal}; its log tells the operator how to restore it"
@@ -45,7 +45,7 @@ impl TokenAuthenticator {
                         check its connection to the control plane";
             return Err(AuthError::NotAllowed(text.to_owned()));
         }
-        let age = now.since(self.last_heard.borrow().by(now));
+        let age = now.since(self.last_contact.borrow().by(now));
         if age > CONFIGURATION_AGE_MAX {
             let text = format!(
                 "the lake has not heard from its control plane for {} minutes and cannot check access; check its connection to the control plane",
@@ -64,9 +64,9 @@ impl Authenticator for TokenAuthenticator {
         password: &str,
         now: Timestamp,
     ) -> Result<AuditorIdentity, AuthError> {
-        let config = self.current(now)?;
+        let config = self.fresh_config(now)?;
         let token = TokenVerifier::from(&*config).verify(password, &Audience::Lake, now);
-        let token = token.map_err(refused)?;
+        let token = token.map_err(to_auth_error)?;
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
             // Truncate the user name: it may be the token, passed in the wrong field.
@@ -76,18 +76,19 @@ impl Authenticator for TokenAuthenticator {
             );
             return Err(AuthError::BadToken(text));
         }
-        let scope = scope(token.actor(), &config)?;
+        let scope = read_scope(token.actor(), &config)?;
         Ok(AuditorIdentity { token, scope })
     }
 
     fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError> {
-        let config = self.current(now)?;
+        let config = self.fresh_config(now)?;
         let AuditorIdentity { token, scope: begun_with } = identity;
         // C6: reading stops when the token is revoked or expires, or when the reader leaves the
         // group.
-        token.holds(&*config, now).map_err(refused)?;
-        let actor = config.actor(token.principal()).map_err(TokenError::Actor).map_err(refused)?;
-        if scope(&actor, &config)?.covers(begun_with) {
+        token.holds(&*config, now).map_err(to_auth_error)?;
+        let actor =
+            config.actor(token.principal()).map_err(TokenError::Actor).map_err(to_auth_error)?;
+        if read_scope(&actor, &config)?.covers(begun_with) {
             return Ok(());
         }
         let text = "your access was reduced after you logged in; reconnect";
@@ -95,7 +96,7 @@ impl Authenticator for TokenAuthenticator {
     }
 }
 
-fn refused(error: TokenError) -> AuthError {
+fn to_auth_error(error: TokenError) -> AuthError {
     match error {
         TokenError::Actor(error) => AuthError::NotAllowed(error.to_string()),
         error => AuthError::BadToken(error.to_string()),
@@ -104,7 +105,7 @@ fn refused(error: TokenError) -> AuthError {
 
 /// Returns the scope that an actor may read. An agent may read only what every principal in its
 /// chain may read.
-fn scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
+fn read_scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
     let limited =
         all.filter_map(|principal| Some((principal, PrincipalReach::of(principal, config)?)));
@@ -130,14 +131,14 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
-    fn later(seconds: i64) -> Timestamp {
+    fn seconds_later(seconds: i64) -> Timestamp {
         Timestamp(NOW.0 + seconds * 1_000_000)
     }
 
     /// A fixture with an auditor, Erin, and an authenticator.
     struct World {
         config: watch::Sender<Arc<EdgeConfig>>,
-        heard: watch::Sender<LastContact>,
+        last_contact: watch::Sender<LastContact>,
         removed: watch::Sender<Option<NodeRemoval>>,
         authenticator: TokenAuthenticator,
         token: String,
@@ -165,20 +166,28 @@ mod tests {
                 ..EdgeConfig::default()
             };
             let actor = config.actor(&id).expect("an actor");
-            let claims =
-                TokenClaims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
+            let claims = TokenClaims::new(
+                &actor,
+                None,
+                Audience::Lake,
+                (NOW, seconds_later(7_200)),
+                "j".into(),
+            );
             let pkcs8 = pair.to_pkcs8().expect("pkcs8");
             let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
             let (config, config_seen) = watch::channel(Arc::new(config));
             let (heard, last_heard) = watch::channel(LastContact::at(NOW));
             let (removed, removed_seen) = watch::channel(None);
-            let authenticator =
-                TokenAuthenticator { config: config_seen, last_heard, removed: removed_seen };
-            Self { config, heard, removed, authenticator, token }
+            let authenticator = TokenAuthenticator {
+                config: config_seen,
+                last_contact: last_heard,
+                removed: removed_seen,
+            };
+            Self { config, last_contact: heard, removed, authenticator, token }
         }
 
         /// Changes Erin's principal in the configuration.
-        fn change(&self, change: impl Fn(&mut Principal)) {
+        fn edit_principal(&self, change: impl Fn(&mut Principal)) {
             self.config.send_modify(|config| {
                 Arc::make_mut(config).principals.values_mut().for_each(&change);
             });
@@ -186,37 +195,37 @@ mod tests {
     }
 
     #[test]
-    fn the_right_to_read_ends_during_a_session() {
+    fn session_ends_on_token_expiry_group_removal_or_disabled_user() {
         let world = World::new();
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("an auditor");
-        let reads = || world.authenticator.still_reads(&session, later(600));
+        let reads = || world.authenticator.still_reads(&session, seconds_later(600));
         assert_eq!(reads(), Ok(()));
-        world.heard.send_replace(LastContact::at(later(7_000)));
-        let at = |seconds| world.authenticator.still_reads(&session, later(seconds));
+        world.last_contact.send_replace(LastContact::at(seconds_later(7_000)));
+        let at = |seconds| world.authenticator.still_reads(&session, seconds_later(seconds));
         assert_eq!(at(7_199), Ok(()));
         assert!(matches!(at(7_800), Err(AuthError::BadToken(_))), "it ends with its token's time");
 
-        world.change(|erin| erin.groups.clear());
+        world.edit_principal(|erin| erin.groups.clear());
         let refused = reads().expect_err("no auditor any more").to_string();
         assert!(refused.contains("your access was reduced"), "{refused}");
-        world.change(|erin| erin.groups = ["admins".parse().expect("a group")].into());
+        world.edit_principal(|erin| erin.groups = ["admins".parse().expect("a group")].into());
         assert_eq!(reads(), Ok(()), "the other group reads too");
 
-        world.change(|erin| erin.disabled = true);
+        world.edit_principal(|erin| erin.disabled = true);
         reads().expect_err("disabled");
         // As the log does it when she is enabled again.
-        world.change(|erin| (erin.disabled, erin.token_generation) = (false, 1));
+        world.edit_principal(|erin| (erin.disabled, erin.token_generation) = (false, 1));
         reads().expect_err("that session was over");
         log_in().expect_err("so was the token");
     }
 
     #[test]
-    fn a_session_ends_when_its_reader_may_read_less() {
+    fn session_ends_when_its_read_scope_shrinks() {
         let world = World::new();
         let groups = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| name.parse().expect("a group")).collect();
-            world.change(|erin| erin.groups = names.iter().cloned().collect());
+            world.edit_principal(|erin| erin.groups = names.iter().cloned().collect());
         };
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let reads = |session| world.authenticator.still_reads(session, NOW);
@@ -246,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_reads_in_a_lake_that_was_removed() {
+    fn lake_removed_from_the_fleet_refuses_sessions_and_logins() {
         let world = World::new();
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("control");
@@ -257,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lake_that_hears_nothing_trusts_nobody_for_long() {
+    fn reads_are_refused_after_an_hour_without_control_plane_contact() {
         let world = World::new();
         let session = world.authenticator.authenticate("erin", &world.token, NOW).expect("in");
         let reads = |at| world.authenticator.still_reads(&session, at);
-        assert_eq!(reads(later(3_600)), Ok(()));
-        let refused = reads(later(3_660)).expect_err("too long").to_string();
+        assert_eq!(reads(seconds_later(3_600)), Ok(()));
+        let refused = reads(seconds_later(3_660)).expect_err("too long").to_string();
         assert!(refused.contains("for 61 minutes"), "{refused}");
-        world.heard.send_replace(LastContact::at(later(3_650)));
-        assert_eq!(reads(later(3_660)), Ok(()));
+        world.last_contact.send_replace(LastContact::at(seconds_later(3_650)));
+        assert_eq!(reads(seconds_later(3_660)), Ok(()));
     }
 }

@@ -22,7 +22,7 @@ use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::verify::ProgressCallback;
 use writ_model::Timestamp;
 
-use crate::legal_hold::until_lifted;
+use crate::legal_hold::active_holds_message;
 use crate::storage::{LockedStorage, StorageConfig};
 
 /// Counts of the selected records.
@@ -32,7 +32,7 @@ pub struct ErasureCounts {
     pub erasable: u64,
     /// Records of earlier versions, whose hashes cover the text itself. Only retention can remove
     /// them.
-    pub earlier: u64,
+    pub legacy: u64,
     /// Records that waited for an approval. The approval request also quotes the text, and stays
     /// because it is a control-plane event.
     pub approvals: u64,
@@ -41,14 +41,14 @@ pub struct ErasureCounts {
 /// A prepared erasure on a stopped lake.
 #[derive(Debug)]
 pub struct Eraser {
-    held: LockedStorage,
-    of: ErasureFilter,
+    storage: LockedStorage,
+    filter: ErasureFilter,
     now: Timestamp,
-    tally: ErasureCounts,
+    counts: ErasureCounts,
     /// The files that contain erasable records.
     files: Vec<CommittedFile>,
     /// The first lake index at which the derived tables contain erasable text.
-    first: Option<u64>,
+    first_derived: Option<u64>,
 }
 
 /// One row of a file of records.
@@ -60,11 +60,13 @@ struct StoredRecordRow<'a> {
     record: Record,
 }
 
-fn damaged(what: &str) -> StoreError {
+fn damaged_error(what: &str) -> StoreError {
     StoreError::State(format!("{what}: erasure stopped; run `writ audit verify`"))
 }
 
-fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<StoredRecordRow<'_>, StoreError>> {
+fn decode_rows(
+    part: &RecordBatch,
+) -> impl Iterator<Item = Result<StoredRecordRow<'_>, StoreError>> {
     let binary = |name| part.column_by_name(name)?.as_binary_opt::<i32>();
     let received = part.column_by_name(columns::RECEIVED_COLUMN);
     let received = received.and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
@@ -79,19 +81,20 @@ fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<StoredRecordRow<'_>, 
             record: Record::decode(bytes).ok()?,
         })
     };
-    (0..part.num_rows()).map(move |row| stored(row).ok_or_else(|| damaged("a record is damaged")))
+    (0..part.num_rows())
+        .map(move |row| stored(row).ok_or_else(|| damaged_error("a record is damaged")))
 }
 
 impl Eraser {
     /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
-    pub async fn find(
+    pub async fn find_records(
         config: &StorageConfig,
         (of, now): (ErasureFilter, Timestamp),
         progress: ProgressCallback<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
         if let Some(hold) = config.retention.legal_hold.as_ref().filter(|it| !it.is_empty()) {
-            return refused(until_lifted(hold));
+            return refused(active_holds_message(hold));
         }
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
@@ -105,60 +108,66 @@ impl Eraser {
             ));
         }
         let held = LockedStorage::open(config, now).await?;
-        let mut eraser =
-            Self { held, of, now, tally: ErasureCounts::default(), files: Vec::new(), first: None };
-        blocking(|| eraser.look(progress))?;
+        let mut eraser = Self {
+            storage: held,
+            filter: of,
+            now,
+            counts: ErasureCounts::default(),
+            files: Vec::new(),
+            first_derived: None,
+        };
+        blocking(|| eraser.scan_for_erasable(progress))?;
         Ok(eraser)
     }
 
     /// Returns the counts of the records found.
     #[must_use]
-    pub fn tally(&self) -> ErasureCounts {
-        self.tally
+    pub fn counts(&self) -> ErasureCounts {
+        self.counts
     }
 
-    fn look(&mut self, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let LockedStorage { opened, directory, key, .. } = &self.held;
+    fn scan_for_erasable(&mut self, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
+        let LockedStorage { opened, directory, key, .. } = &self.storage;
         // Regardless of this command's options, a legal hold must be recorded as lifted before
         // anything is erased.
         let mut hold = None;
         for listed in opened.table.listed() {
-            let before = self.tally.erasable;
+            let before = self.counts.erasable;
             let file = std::slice::from_ref(&listed.file);
             for part in data_files::read(opened.table.directory(), file) {
-                for row in rows(&part?) {
+                for row in decode_rows(&part?) {
                     let StoredRecordRow { index, bytes, record, .. } = row?;
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    if !self.of.has(&record) || record.without_quotes() == record {
+                    if !self.filter.has(&record) || record.without_quotes() == record {
                         continue;
                     }
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
-                    self.tally.approvals += u64::from(waited);
+                    self.counts.approvals += u64::from(waited);
                     if detachable::bare(bytes).is_some() && listed.file.schema == columns::VERSION {
-                        self.tally.erasable += 1;
-                        self.first.get_or_insert(index);
+                        self.counts.erasable += 1;
+                        self.first_derived.get_or_insert(index);
                     } else {
-                        self.tally.earlier += 1;
+                        self.counts.legacy += 1;
                     }
                 }
             }
-            self.files.extend((self.tally.erasable > before).then(|| listed.clone()));
+            self.files.extend((self.counts.erasable > before).then(|| listed.clone()));
             progress(listed.file.end(), opened.position.frontier.size());
         }
         if let Some(hold) = hold {
-            return Err(StoreError::NotErased(until_lifted(&hold)));
+            return Err(StoreError::NotErased(active_holds_message(&hold)));
         }
         // Statements that were running when retention deleted older records exist only in the
         // derived tables.
         for part in derived::open_at_begin(directory, key.public())? {
-            for row in rows(&part) {
+            for row in decode_rows(&part) {
                 let StoredRecordRow { bytes, record, .. } = row?;
-                if self.of.has(&record) && detachable::bare(bytes).is_some() {
-                    self.tally.erasable += 1;
-                    self.first = Some(0);
+                if self.filter.has(&record) && detachable::bare(bytes).is_some() {
+                    self.counts.erasable += 1;
+                    self.first_derived = Some(0);
                 }
             }
         }
@@ -168,7 +177,8 @@ impl Eraser {
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let Self { held, of, now, files, first, tally } = self;
+        let Self { storage: held, filter: of, now, files, first_derived: first, counts: tally } =
+            self;
         let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first) = first else { return Ok(()) };
@@ -187,10 +197,10 @@ impl Eraser {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
             if sha256(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
-                return Err(damaged(&format!("{} was altered", file.path)));
+                return Err(damaged_error(&format!("{} was altered", file.path)));
             }
             let parts = data_files::read(table.directory(), std::slice::from_ref(&file));
-            let parts = parts.map(|part| without(&part?, &erasure.order));
+            let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));
             let added = data_files::write(table.directory(), (file.first, file.count), parts)?;
             progress(file.end(), records);
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
@@ -206,7 +216,7 @@ impl Eraser {
 
 /// Returns the same records without the text that the order covers. All columns are rebuilt from
 /// the remaining bytes.
-fn without(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
+fn erase_from_batch(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<StoredRecordRow<'_>, StoreError>| {
         let StoredRecordRow { index, bytes, chain, received_at, record } = row?;
         let row = match detachable::bare(bytes).filter(|_| order.covers(index, &record)) {
@@ -215,5 +225,5 @@ fn without(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, Stor
         };
         Ok(RecordRow { received_at, ..row })
     };
-    Ok(columns::batch(&rows(part).map(again).collect::<Result<Vec<_>, StoreError>>()?)?)
+    Ok(columns::batch(&decode_rows(part).map(again).collect::<Result<Vec<_>, StoreError>>()?)?)
 }

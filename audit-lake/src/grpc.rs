@@ -44,7 +44,7 @@ struct IngestHandler {
     tasks: TaskTracker,
 }
 
-fn status(error: &IngestError) -> Status {
+fn to_grpc_status(error: &IngestError) -> Status {
     let text = error.to_string();
     match error {
         IngestError::Chain { .. } | IngestError::Forked { .. } | IngestError::Streams(_) => {
@@ -59,7 +59,7 @@ fn status(error: &IngestError) -> Status {
 }
 
 /// Returns the peer in a request's client certificate, and the SHA-256 of its key.
-pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]), Status> {
+pub(crate) fn peer_identity<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]), Status> {
     let certificates = request.peer_certs().unwrap_or_default();
     let leaf = certificates.first().ok_or_else(|| {
         Status::unauthenticated("no client certificate; connect with the one from enrolment")
@@ -79,24 +79,24 @@ pub(crate) struct IngestPeer {
 }
 
 impl IngestPeer {
-    pub(crate) fn of<T>(
+    pub(crate) fn from_request<T>(
         request: &Request<T>,
         config: &watch::Receiver<Arc<EdgeConfig>>,
     ) -> Result<Self, Status> {
-        let (peer, key) = peer_of(request)?;
+        let (peer, key) = peer_identity(request)?;
         let source = peer::source_of(&peer).ok_or_else(|| {
             let text =
                 format!("{peer} may not ship records; only edges and control-plane nodes may");
             Status::permission_denied(text)
         })?;
         let shipper = Self { peer, key, source, config: config.clone() };
-        shipper.check()?;
+        shipper.check_enrolled()?;
         Ok(shipper)
     }
 
     /// C6: checks that the peer is still enrolled. A certificate is valid for a day, but the right
     /// to ship ends with the enrolment.
-    fn check(&self) -> Result<(), Status> {
+    fn check_enrolled(&self) -> Result<(), Status> {
         peer::may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(
             |refusal| match refusal {
                 ShipRefusal::NoConfiguration => Status::unavailable(refusal.to_string()),
@@ -123,7 +123,7 @@ pub(crate) fn check_source(certified: &str, said: &str) -> Result<(), Status> {
     Err(Status::permission_denied(text))
 }
 
-fn framed(record: v1::FramedRecord) -> Result<ChainedRecord, Status> {
+fn record_from_proto(record: v1::FramedRecord) -> Result<ChainedRecord, Status> {
     let v1::FramedRecord { seq, record, chain } = record;
     let chain = ChainHash::from_slice(&chain).ok_or_else(|| {
         let text = format!("record {seq}: its chain hash has {} bytes, not 32", chain.len());
@@ -133,16 +133,19 @@ fn framed(record: v1::FramedRecord) -> Result<ChainedRecord, Status> {
 }
 
 /// Hands one batch to the writer.
-async fn submit(
+async fn submit_batch(
     ingest: &IngestHandle,
     shipper: &IngestPeer,
     batch: v1::ShipBatch,
 ) -> Result<PendingCommit, Status> {
     let v1::ShipBatch { source: said, records } = batch;
-    shipper.check()?;
+    shipper.check_enrolled()?;
     check_source(&shipper.source, &said)?;
-    let records = records.into_iter().map(framed).collect::<Result<Vec<_>, _>>()?;
-    ingest.submit(&said, shipper.environment(), records).await.map_err(|error| status(&error))
+    let records = records.into_iter().map(record_from_proto).collect::<Result<Vec<_>, _>>()?;
+    ingest
+        .submit(&said, shipper.environment(), records)
+        .await
+        .map_err(|error| to_grpc_status(&error))
 }
 
 /// Reads batches until the client or the lake stops, at most [`BATCHES_IN_FLIGHT_MAX`] ahead of the
@@ -160,7 +163,7 @@ async fn read_batches(
             batch = batches.message() => batch,
         };
         let next = match batch {
-            Ok(Some(batch)) => submit(&ingest, &shipper, batch).await,
+            Ok(Some(batch)) => submit_batch(&ingest, &shipper, batch).await,
             Ok(None) => return,
             Err(error) => Err(error),
         };
@@ -172,13 +175,13 @@ async fn read_batches(
 }
 
 /// Acknowledges in the order of shipping, each batch after its commit; the first error ends the stream.
-async fn acknowledge(
+async fn acknowledge_batches(
     mut pending: mpsc::Receiver<Result<PendingCommit, Status>>,
     acks: mpsc::Sender<Result<v1::ShipAck, Status>>,
 ) {
     while let Some(next) = pending.recv().await {
         let ack = match next {
-            Ok(pending) => pending.committed().await.map_err(|error| status(&error)),
+            Ok(pending) => pending.committed().await.map_err(|error| to_grpc_status(&error)),
             Err(error) => Err(error),
         };
         let failed = ack.is_err();
@@ -195,8 +198,8 @@ impl IngestService for IngestHandler {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let said = &request.get_ref().source;
-        check_source(&IngestPeer::of(&request, &self.config)?.source, said)?;
-        let state = self.ingest.resume(said).await.map_err(|error| status(&error))?;
+        check_source(&IngestPeer::from_request(&request, &self.config)?.source, said)?;
+        let state = self.ingest.resume(said).await.map_err(|error| to_grpc_status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
             chain: state.chain.0.to_vec(),
@@ -210,12 +213,12 @@ impl IngestService for IngestHandler {
         &self,
         request: Request<Streaming<v1::ShipBatch>>,
     ) -> Result<Response<Self::ShipStream>, Status> {
-        let shipper = IngestPeer::of(&request, &self.config)?;
+        let shipper = IngestPeer::from_request(&request, &self.config)?;
         let (pending, waiting) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (acks, replies) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (ingest, stop) = (self.ingest.clone(), self.stop.clone());
         self.tasks.spawn(read_batches(ingest, shipper, request.into_inner(), pending, stop));
-        self.tasks.spawn(acknowledge(waiting, acks));
+        self.tasks.spawn(acknowledge_batches(waiting, acks));
         Ok(Response::new(ReceiverStream::new(replies)))
     }
 }
@@ -233,7 +236,7 @@ pub(crate) async fn serve(
     let service = IngestHandler { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (accepting, incoming) = connections(listener, tls, stop.clone());
+    let (accepting, incoming) = incoming_connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .add_service(service)
         .add_service(read_back)
@@ -251,13 +254,13 @@ type AcceptedConnection = std::io::Result<PrefaceTimeout<TlsStream<TcpStream>>>;
 
 /// Returns a future that accepts connections until `stop` is cancelled, and the stream of those
 /// connections.
-pub(crate) fn connections(
+pub(crate) fn incoming_connections(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,
 ) -> (impl Future<Output = ()>, ReceiverStream<AcceptedConnection>) {
     let (accepted, incoming) = mpsc::channel(ACCEPTED_MAX);
-    (accept(listener, tls, accepted, stop), ReceiverStream::new(incoming))
+    (accept_connections(listener, tls, accepted, stop), ReceiverStream::new(incoming))
 }
 
 fn is_control_plane(stream: &TlsStream<TcpStream>) -> bool {
@@ -266,7 +269,7 @@ fn is_control_plane(stream: &TlsStream<TcpStream>) -> bool {
     peer.is_some_and(|peer| peer.role == PeerRole::ControlPlane)
 }
 
-async fn accept(
+async fn accept_connections(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
     accepted: mpsc::Sender<AcceptedConnection>,
@@ -318,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_stream_ends_with_the_enrolment() {
+    fn open_ingest_stream_is_denied_once_its_node_is_removed() {
         let mut config = EdgeConfig { epoch: Epoch(1), ..EdgeConfig::default() };
         let node = |key| EnrolledNode { key: Some([key; 32]), environment: None };
         config.nodes.insert("edge-1".parse().expect("id"), node(1));
@@ -326,10 +329,10 @@ mod tests {
         let (followed, seen) = watch::channel(Arc::new(config.clone()));
         let peer = PeerIdentity::parse("writ://edge/edge-1").expect("an identity");
         let shipper = IngestPeer { peer, key: [1; 32], source: "edge-1".into(), config: seen };
-        shipper.check().expect("enrolled");
+        shipper.check_enrolled().expect("enrolled");
         config.nodes.remove(&"edge-1".parse().expect("id"));
         followed.send_replace(Arc::new(config));
-        let refused = shipper.check().expect_err("removed");
+        let refused = shipper.check_enrolled().expect_err("removed");
         assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     }
 }

@@ -21,7 +21,7 @@ const FILE: &str = "legal_hold.txt";
 
 /// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
 /// `private`. `records` is `None` if the lake has no records.
-pub(crate) async fn in_force(
+pub(crate) async fn effective_retention(
     options: &RetentionConfig,
     private: &Path,
     records: Option<&SqlEngine>,
@@ -32,20 +32,20 @@ pub(crate) async fn in_force(
         read => Some(read.map_err(file_error(&file))?),
     };
     let before = match (&kept, records) {
-        (None, Some(records)) => recorded(records).await?,
+        (None, Some(records)) => last_recorded_holds(records).await?,
         _ => kept.clone(),
     };
-    let holds = after(before.as_deref(), options)?;
+    let holds = apply_hold_options(before.as_deref(), options)?;
     if kept.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
     }
     let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
-    legal_hold.as_ref().inspect(|holds| tracing::info!("{}", until_lifted(holds)));
+    legal_hold.as_ref().inspect(|holds| tracing::info!("{}", active_holds_message(holds)));
     Ok(RetentionConfig { legal_hold, ..options.clone() })
 }
 
-async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
+async fn last_recorded_holds(records: &SqlEngine) -> Result<Option<String>, LakeError> {
     let last =
         "SELECT record FROM records WHERE kind = 'retention' ORDER BY lake_index DESC LIMIT 1";
     let found = records.session().await?.sql(last).await?.collect().await?;
@@ -59,21 +59,26 @@ async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
 }
 
 /// Splits a semicolon-separated list of holds.
-fn each(holds: Option<&str>) -> BTreeSet<&str> {
+fn split_holds(holds: Option<&str>) -> BTreeSet<&str> {
     holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
 }
 
-fn after(before: Option<&str>, options: &RetentionConfig) -> Result<String, StoreError> {
-    let (set, lifted) =
-        (each(options.legal_hold.as_deref()), each(options.legal_hold_lifted.as_deref()));
+fn apply_hold_options(
+    before: Option<&str>,
+    options: &RetentionConfig,
+) -> Result<String, StoreError> {
+    let (set, lifted) = (
+        split_holds(options.legal_hold.as_deref()),
+        split_holds(options.legal_hold_lifted.as_deref()),
+    );
     match set.intersection(&lifted).next() {
         Some(both) => Err(StoreError::HeldAndLifted((*both).to_owned())),
-        None => Ok(Vec::from_iter(&(&each(before) - &lifted) | &set).join("; ")),
+        None => Ok(Vec::from_iter(&(&split_holds(before) - &lifted) | &set).join("; ")),
     }
 }
 
 /// Returns a message that names the holds and explains how to lift them.
-pub(crate) fn until_lifted(holds: &str) -> String {
+pub(crate) fn active_holds_message(holds: &str) -> String {
     // A JSON string is also a valid TOML string.
     let quoted = serde_json::Value::from(holds);
     format!(
@@ -86,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_its_own_text_ends_a_hold() {
+    fn legal_hold_is_lifted_only_by_its_exact_text() {
         for (before, set, lifted, left) in [
             ("a", "", "", Some("a")),
             ("a", "b", "", Some("a; b")),
@@ -100,7 +105,11 @@ mod tests {
                 legal_hold: Some(set.into()),
                 legal_hold_lifted: Some(lifted.into()),
             };
-            assert_eq!(after(Some(before), &options).ok().as_deref(), left, "{options:?}");
+            assert_eq!(
+                apply_hold_options(Some(before), &options).ok().as_deref(),
+                left,
+                "{options:?}"
+            );
         }
     }
 }

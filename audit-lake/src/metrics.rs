@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_shown_as_prometheus_reads_them() {
+    fn status_is_rendered_in_prometheus_format() {
         let status = LakeStatus {
             records: 7,
             files: 2,

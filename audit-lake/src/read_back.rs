@@ -51,14 +51,14 @@ pub(crate) fn service(
     ControlLogServiceServer::new(ControlLogHandler { shared, config })
 }
 
-fn internal(error: &dyn std::fmt::Display) -> Status {
+fn internal_error(error: &dyn std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
 impl ControlLogHandler {
     /// C6: checks that the caller is a control-plane node and that `source` is its own.
-    fn check<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
-        let shipper = IngestPeer::of(request, &self.config)?;
+    fn authorize_caller<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
+        let shipper = IngestPeer::from_request(request, &self.config)?;
         if shipper.peer.role != PeerRole::ControlPlane {
             return Err(Status::permission_denied("only control-plane nodes may use this service"));
         }
@@ -71,7 +71,7 @@ impl ControlLogHandler {
 }
 
 /// Stores a log head atomically.
-fn keep(path: &Path, head: &[u8]) -> Result<(), StoreError> {
+fn store_log_head(path: &Path, head: &[u8]) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     fs::create_dir_all(directory).map_err(file_error(directory))?;
     atomic_file::write(path, head, FileAccess::Shared).map_err(file_error(path))
@@ -83,14 +83,15 @@ impl ControlLogService for ControlLogHandler {
         &self,
         request: Request<v1::LogHead>,
     ) -> Result<Response<v1::KeepHeadReply>, Status> {
-        self.check(&request, &request.get_ref().source)?;
+        self.authorize_caller(&request, &request.get_ref().source)?;
         let head = request.into_inner();
         if head.encoded_len() > HEAD_BYTES_MAX {
             return Err(Status::invalid_argument("the log head is too large"));
         }
         let path = self.head_file(&head.source);
-        let kept = tokio::task::spawn_blocking(move || keep(&path, &head.encode_to_vec())).await;
-        kept.map_err(|e| internal(&e))?.map_err(|e| internal(&e))?;
+        let kept =
+            tokio::task::spawn_blocking(move || store_log_head(&path, &head.encode_to_vec())).await;
+        kept.map_err(|e| internal_error(&e))?.map_err(|e| internal_error(&e))?;
         Ok(Response::new(v1::KeepHeadReply {}))
     }
 
@@ -101,7 +102,7 @@ impl ControlLogService for ControlLogHandler {
         request: Request<v1::ReadBackRequest>,
     ) -> Result<Response<Self::ReadBackStream>, Status> {
         let v1::ReadBackRequest { source, after } = request.get_ref().clone();
-        self.check(&request, &source)?;
+        self.authorize_caller(&request, &source)?;
         let head = fs::read(self.head_file(&source)).ok();
         let head = head.and_then(|bytes| v1::LogHead::decode(bytes.as_slice()).ok());
         let (replies, stream) = mpsc::channel(1);
@@ -113,21 +114,22 @@ impl ControlLogService for ControlLogHandler {
                 return;
             }
             let mut give = |records| tell(Ok(v1::ReadBackReply { head: None, records }));
-            if let Err(error) = read(&shared, &source, after, &mut give) {
-                let _ = tell(Err(internal(&error)));
+            if let Err(error) = stream_source_records(&shared, &source, after, &mut give) {
+                let _ = tell(Err(internal_error(&error)));
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
-fn column<'b, T: 'static>(batch: &'b RecordBatch, name: &str) -> Option<&'b T> {
+fn typed_column<'b, T: 'static>(batch: &'b RecordBatch, name: &str) -> Option<&'b T> {
     batch.column_by_name(name)?.as_any().downcast_ref()
 }
 
 /// Returns, for each row, its sequence number if it is a record of `source` later than `after`.
-fn wanted(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
-    let columns = column::<StringArray>(batch, "source").zip(column::<Int64Array>(batch, "seq"));
+fn matching_seqs(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
+    let columns =
+        typed_column::<StringArray>(batch, "source").zip(typed_column::<Int64Array>(batch, "seq"));
     let Some((sources, numbers)) = columns else { return vec![None; batch.num_rows()] };
     let number = |row: usize| {
         let number = u64::try_from(numbers.value(row)).ok()?;
@@ -136,7 +138,7 @@ fn wanted(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
     (0..batch.num_rows()).map(number).collect()
 }
 
-fn open(
+fn open_data_file(
     directory: &Path,
     file: &DataFile,
 ) -> Result<ParquetRecordBatchReaderBuilder<File>, StoreError> {
@@ -146,16 +148,16 @@ fn open(
 }
 
 /// Returns the sequence number of a file's first record of `source` later than `after`.
-fn first_in(
+fn first_matching_seq(
     directory: &Path,
     file: &DataFile,
     (source, after): (&str, u64),
 ) -> Result<Option<u64>, StoreError> {
-    let builder = open(directory, file)?;
+    let builder = open_data_file(directory, file)?;
     let columns = ProjectionMask::columns(builder.parquet_schema(), ["source", "seq"]);
     for batch in builder.with_projection(columns).build()? {
         // A source's records are stored in order.
-        if let Some(first) = wanted(&batch?, source, after).into_iter().flatten().next() {
+        if let Some(first) = matching_seqs(&batch?, source, after).into_iter().flatten().next() {
             return Ok(Some(first));
         }
     }
@@ -163,18 +165,18 @@ fn first_in(
 }
 
 /// Returns a reader of only those records in a file that are of `source` and later than `after`.
-fn records_in(
+fn read_matching_records(
     directory: &Path,
     file: &DataFile,
     (source, after): (&str, u64),
 ) -> Result<ParquetRecordBatchReader, StoreError> {
-    let builder = open(directory, file)?;
+    let builder = open_data_file(directory, file)?;
     let mask =
         |names: &[&str]| ProjectionMask::columns(builder.parquet_schema(), names.iter().copied());
     let (looked_at, given) = (mask(&["source", "seq"]), mask(&["seq", "chain", RECORD_COLUMN]));
     let source = source.to_owned();
     let is_wanted = move |batch: RecordBatch| {
-        let rows = wanted(&batch, &source, after);
+        let rows = matching_seqs(&batch, &source, after);
         Ok(rows.iter().map(|number| Some(number.is_some())).collect::<BooleanArray>())
     };
     let filter = RowFilter::new(vec![Box::new(ArrowPredicateFn::new(looked_at, is_wanted))]);
@@ -182,10 +184,10 @@ fn records_in(
     Ok(builder.with_batch_size(part_records(file)).build()?)
 }
 
-fn framed(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
-    let numbers = column::<Int64Array>(batch, "seq");
-    let chains = column::<BinaryArray>(batch, "chain");
-    let records = column::<BinaryArray>(batch, RECORD_COLUMN);
+fn batch_to_proto(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
+    let numbers = typed_column::<Int64Array>(batch, "seq");
+    let chains = typed_column::<BinaryArray>(batch, "chain");
+    let records = typed_column::<BinaryArray>(batch, RECORD_COLUMN);
     let columns = numbers.zip(chains).zip(records);
     columns.into_iter().flat_map(|((numbers, chains), records)| {
         (0..numbers.len()).map(|row| v1::FramedRecord {
@@ -197,7 +199,7 @@ fn framed(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
 }
 
 /// Passes the records of `source` later than `after` to `give`, in order, until it returns false.
-fn read(
+fn stream_source_records(
     shared: &LakeState,
     source: &str,
     after: u64,
@@ -211,7 +213,7 @@ fn read(
     // Search the newest files first, because the requested records are recent.
     let mut from = VecDeque::new();
     for file in files.iter().rev() {
-        let first = first_in(&directory, file, (source, after))?;
+        let first = first_matching_seq(&directory, file, (source, after))?;
         if first.is_some() {
             from.push_front(file);
         }
@@ -221,8 +223,8 @@ fn read(
     }
     let (mut records, mut bytes) = (Vec::new(), 0);
     for file in from {
-        for batch in records_in(&directory, file, (source, after))? {
-            for record in framed(&batch?) {
+        for batch in read_matching_records(&directory, file, (source, after))? {
+            for record in batch_to_proto(&batch?) {
                 bytes += record.record.len();
                 records.push(record);
                 if bytes >= REPLY_BYTES_MAX {

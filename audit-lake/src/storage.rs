@@ -36,13 +36,13 @@ pub struct StorageConfig {
     /// The checkpoint key file. It is created if it is missing.
     pub key_file: PathBuf,
     /// The commit and checkpoint intervals.
-    pub cadence: CommitIntervals,
+    pub intervals: CommitIntervals,
     /// The time for which files replaced by a merge are kept. It must exceed the longest statement,
     /// unless the lake serves no queries.
-    pub merged_kept: Duration,
+    pub replaced_file_ttl: Duration,
     /// True to maintain the derived tables. Without them, all queries read the records and are
     /// slower.
-    pub derives: bool,
+    pub derives_tables: bool,
     /// The retention rule for records.
     pub retention: RetentionConfig,
     /// The monotonic clock that keeps retention from trusting the system clock alone.
@@ -60,9 +60,9 @@ impl StorageConfig {
             directory,
             bucket: None,
             key_file,
-            cadence,
-            merged_kept,
-            derives: true,
+            intervals: cadence,
+            replaced_file_ttl: merged_kept,
+            derives_tables: true,
             retention,
             uptime,
         }
@@ -78,7 +78,7 @@ struct BackgroundTasks {
 
 impl BackgroundTasks {
     /// Starts the tasks. Tables are derived only if there is a `clock`.
-    fn begin(
+    fn start(
         shared: &Arc<LakeState>,
         key: Arc<SigningKey>,
         clock: Option<Clock>,
@@ -100,7 +100,7 @@ impl BackgroundTasks {
     }
 
     /// Stops the tasks, and waits until they have finished writing.
-    async fn end(self) {
+    async fn stop_and_wait(self) {
         drop(self.stop);
         let _ended = futures::future::join_all(self.tasks).await;
     }
@@ -121,8 +121,8 @@ pub(crate) struct LockedStorage {
 impl LockedStorage {
     /// Locks and opens the lake's files, creating them if needed.
     pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
-        let directory = prepare(&config.directory)?;
-        let lock = lock(&directory)?;
+        let directory = create_directories(&config.directory)?;
+        let lock = lock_directory(&directory)?;
         writ_lake_store::layout::remove_temporary_files(&directory);
         let key =
             Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
@@ -130,7 +130,7 @@ impl LockedStorage {
             |bucket| blocking(|| BucketMirror::join(bucket, directory.clone(), Arc::clone(&key)));
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
-        opened.table.merged_kept = config.merged_kept;
+        opened.table.merged_kept = config.replaced_file_ttl;
         Ok(Self { directory, lock, key, mirror, opened, checkpoint })
     }
 }
@@ -144,7 +144,7 @@ pub struct Lake {
     public_key: PublicKey,
     retention: RetentionConfig,
     writer: JoinHandle<Result<(), StoreError>>,
-    beside: BackgroundTasks,
+    background: BackgroundTasks,
     mirror: Option<Arc<BucketMirror>>,
     /// Held until the writer has stopped, so that only one process writes the lake.
     _lock: std::fs::File,
@@ -180,13 +180,13 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
-        let retention = legal_hold::in_force(
+        let retention = legal_hold::effective_retention(
             &config.retention,
             private,
             (status.records > 0).then_some(&engine),
         )
         .await?;
-        let derive_clock = config.derives.then(|| Arc::clone(&clock));
+        let derive_clock = config.derives_tables.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
             sealing: CheckpointWriter::new(
                 opened.table.id().to_owned(),
@@ -198,12 +198,12 @@ impl Lake {
             shared: Arc::clone(&shared),
             known,
             clock,
-            cadence: config.cadence,
+            cadence: config.intervals,
             received: received.unwrap_or(now),
             retiring: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let beside = BackgroundTasks::begin(&shared, key, derive_clock, mirror.clone());
+        let beside = BackgroundTasks::start(&shared, key, derive_clock, mirror.clone());
         Ok(Self {
             ingest,
             shared,
@@ -211,7 +211,7 @@ impl Lake {
             public_key,
             retention,
             writer,
-            beside,
+            background: beside,
             mirror,
             _lock: lock,
         })
@@ -254,7 +254,7 @@ impl Lake {
 
     /// Waits until another lake has taken over the bucket, and returns the error to show the
     /// operator.
-    pub async fn superseded(&self) -> StoreError {
+    pub async fn wait_superseded(&self) -> StoreError {
         match &self.mirror {
             Some(mirror) => mirror.superseded().await,
             None => std::future::pending().await,
@@ -264,9 +264,9 @@ impl Lake {
     /// Stops gracefully: commits and seals all received records. All other [`IngestHandle`] handles must
     /// be dropped.
     pub async fn close(self) -> Result<(), LakeError> {
-        let Self { ingest, shared, writer, beside, mirror, _lock, .. } = self;
+        let Self { ingest, shared, writer, background: beside, mirror, _lock, .. } = self;
         drop(ingest);
-        let (written, ()) = tokio::join!(writer, beside.end());
+        let (written, ()) = tokio::join!(writer, beside.stop_and_wait());
         written.map_err(|error| StoreError::State(format!("the writer ended: {error}")))??;
         Ok(mirror.map_or(Ok(()), |mirror| blocking(|| mirror.follow(&shared)))?)
     }
@@ -275,7 +275,7 @@ impl Lake {
     pub async fn abort(self) {
         self.writer.abort();
         let _aborted = self.writer.await;
-        self.beside.end().await;
+        self.background.stop_and_wait().await;
     }
 }
 
@@ -297,7 +297,7 @@ async fn open_table(
     Ok((opened, checkpoint))
 }
 
-fn prepare(directory: &Path) -> Result<PathBuf, StoreError> {
+fn create_directories(directory: &Path) -> Result<PathBuf, StoreError> {
     let error = |source| StoreError::File { path: directory.to_owned(), source };
     for below in [checkpoints::DIRECTORY, derived::DIRECTORY] {
         std::fs::create_dir_all(directory.join(below)).map_err(error)?;
@@ -305,7 +305,7 @@ fn prepare(directory: &Path) -> Result<PathBuf, StoreError> {
     directory.canonicalize().map_err(error)
 }
 
-fn lock(directory: &Path) -> Result<std::fs::File, StoreError> {
+fn lock_directory(directory: &Path) -> Result<std::fs::File, StoreError> {
     let path = directory.join("writ.lock");
     let error = |source| StoreError::File { path: path.clone(), source };
     let file = std::fs::File::create(&path).map_err(error)?;

@@ -25,50 +25,50 @@ pub(crate) struct PortTlsConfigs {
     pub(crate) sql: Arc<ServerConfig>,
 }
 
-fn bad(error: impl std::fmt::Display) -> LakeError {
+fn tls_error(error: impl std::fmt::Display) -> LakeError {
     LakeError::Tls(error.to_string())
 }
 
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, LakeError> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(bad)
+fn parse_certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, LakeError> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(tls_error)
 }
 
 /// Builds both configurations from `identity`.
-pub(crate) fn configs(identity: &NodeIdentity) -> Result<PortTlsConfigs, LakeError> {
+pub(crate) fn build_configs(identity: &NodeIdentity) -> Result<PortTlsConfigs, LakeError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(&identity.ca_pem)? {
-        roots.add(certificate).map_err(bad)?;
+    for certificate in parse_certificates(&identity.ca_pem)? {
+        roots.add(certificate).map_err(tls_error)?;
     }
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
-            .map_err(bad)?;
+            .map_err(tls_error)?;
     let mut ingest =
-        with_identity(builder(&provider)?.with_client_cert_verifier(verifier), identity)?;
+        with_identity(config_builder(&provider)?.with_client_cert_verifier(verifier), identity)?;
     ingest.alpn_protocols = vec![ALPN_H2.to_vec()];
-    let sql = with_identity(builder(&provider)?.with_no_client_auth(), identity)?;
+    let sql = with_identity(config_builder(&provider)?.with_no_client_auth(), identity)?;
     Ok(PortTlsConfigs { ingest: Arc::new(ingest), sql: Arc::new(sql) })
 }
 
-fn builder(
+fn config_builder(
     provider: &Arc<CryptoProvider>,
 ) -> Result<rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier>, LakeError> {
     ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_safe_default_protocol_versions()
-        .map_err(bad)
+        .map_err(tls_error)
 }
 
 fn with_identity(
     builder: rustls::ConfigBuilder<ServerConfig, rustls::server::WantsServerCert>,
     identity: &NodeIdentity,
 ) -> Result<ServerConfig, LakeError> {
-    let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(bad)?;
-    builder.with_single_cert(certificates(&identity.certificate_pem)?, key).map_err(bad)
+    let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(tls_error)?;
+    builder.with_single_cert(parse_certificates(&identity.certificate_pem)?, key).map_err(tls_error)
 }
 
 /// Applies each renewed certificate to new connections.
-pub(crate) async fn follow(
+pub(crate) async fn apply_renewals(
     mut identity: watch::Receiver<Arc<NodeIdentity>>,
     ingest: watch::Sender<Arc<ServerConfig>>,
     sql: watch::Sender<Arc<ServerConfig>>,
@@ -80,7 +80,7 @@ pub(crate) async fn follow(
             changed = identity.changed() => if changed.is_err() { return },
         }
         let renewed = Arc::clone(&identity.borrow_and_update());
-        match configs(&renewed) {
+        match build_configs(&renewed) {
             Ok(configs) => {
                 ingest.send_replace(configs.ingest);
                 sql.send_replace(configs.sql);

@@ -63,7 +63,7 @@ struct RequestEndGuard(QueryTasks, StuckWorkDetector);
 
 impl Drop for RequestEndGuard {
     fn drop(&mut self) {
-        self.1.add(self.0.clone());
+        self.1.track_abandoned(self.0.clone());
     }
 }
 
@@ -73,12 +73,12 @@ pub(super) struct UntilEnded(QueryTasks);
 
 impl UntilEnded {
     /// Binds to the request that is being served.
-    pub(super) fn of_request() -> Self {
+    pub(super) fn for_current_request() -> Self {
         Self(REQUEST.try_get().unwrap_or_else(|_| QueryTasks::new()))
     }
 }
 
-fn ended<T>() -> Result<T> {
+fn query_ended_error<T>() -> Result<T> {
     exec_err!("the query has ended")
 }
 
@@ -92,9 +92,11 @@ impl ExecutionStrategy for UntilEnded {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let work = self.0.clone();
-        let mut rows = work.step(|| input.execute(partition, context)).unwrap_or_else(ended)?;
+        let mut rows =
+            work.step(|| input.execute(partition, context)).unwrap_or_else(query_ended_error)?;
         let rows = stream::poll_fn(move |cx| {
-            work.step(|| rows.poll_next_unpin(cx)).unwrap_or_else(|| Poll::Ready(Some(ended())))
+            work.step(|| rows.poll_next_unpin(cx))
+                .unwrap_or_else(|| Poll::Ready(Some(query_ended_error())))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), rows)))
     }

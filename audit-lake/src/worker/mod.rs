@@ -60,8 +60,8 @@ pub struct WorkerConfig {
 /// A running worker. Dropping it stops the worker, and its clients fail over to others.
 pub struct RunningWorker {
     address: SocketAddr,
-    leftovers: StuckWorkDetector,
-    _followed: FollowerHandle,
+    stuck_work: StuckWorkDetector,
+    _follower: FollowerHandle,
     _stop: DropGuard,
 }
 
@@ -80,8 +80,8 @@ impl RunningWorker {
 
     /// Calls `begin_anew` on a separate thread when a query's work outlives the query, or uses too
     /// much memory. Only exiting stops such work, so use this only in a dedicated process.
-    pub fn when_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-        let (leftovers, runtime) = (self.leftovers.clone(), tokio::runtime::Handle::current());
+    pub fn on_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+        let (leftovers, runtime) = (self.stuck_work.clone(), tokio::runtime::Handle::current());
         let watch = move || {
             leftovers.wait_until_stuck(&runtime);
             begin_anew();
@@ -104,9 +104,9 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let _none = std::fs::remove_dir_all(&spill);
     private_directory(&spill).map_err(file_error(&spill))?;
     let listener = listen::bind(listen, "listen").await?;
-    let address = app::address(&listener, "listen")?;
+    let address = app::bound_address(&listener, "listen")?;
     let identity = enroll_or_load(&node).await?;
-    let configs = tls::configs(&identity)?;
+    let configs = tls::build_configs(&identity)?;
     let followed = follow(node, identity, app::follow_ports(&clock))?;
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
@@ -117,15 +117,20 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
-    tokio::spawn(tls::follow(followed.identity.clone(), own_tls, unused, stop.clone()));
-    let known = Arc::new(TokenAuthenticator::of(&followed));
-    let admit = move |request| admit(request, &known, &clock);
-    let (worker, leftovers) = (worker(&tables, spill, others)?, StuckWorkDetector::default());
+    tokio::spawn(tls::apply_renewals(followed.identity.clone(), own_tls, unused, stop.clone()));
+    let known = Arc::new(TokenAuthenticator::from_follower(&followed));
+    let admit = move |request| admit_enrolled_lake(request, &known, &clock);
+    let (worker, leftovers) = (build_worker(&tables, spill, others)?, StuckWorkDetector::default());
     tokio::spawn(serve(listener, tls, (worker, admit, leftovers.clone()), stop.clone()));
-    Ok(RunningWorker { address, leftovers, _followed: followed, _stop: stop.drop_guard() })
+    Ok(RunningWorker {
+        address,
+        stuck_work: leftovers,
+        _follower: followed,
+        _stop: stop.drop_guard(),
+    })
 }
 
-fn worker(
+fn build_worker(
     tables: &std::path::Path,
     spill: PathBuf,
     others: Arc<WorkerPool>,
@@ -141,7 +146,7 @@ fn worker(
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder =
             builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
-        let until = UntilEnded::of_request();
+        let until = UntilEnded::for_current_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
                 Ok(WorkerPlanRewriteEventResponse::new(until.clone().around(event.plan)))
@@ -156,13 +161,13 @@ fn worker(
 
 /// C6: admits only a lake or worker that is currently enrolled with this key, because a plan can
 /// read the whole lake.
-fn admit(
+fn admit_enrolled_lake(
     request: Request<()>,
     known: &TokenAuthenticator,
     clock: &Clock,
 ) -> Result<Request<()>, Status> {
-    let (peer, key) = grpc::peer_of(&request)?;
-    let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
+    let (peer, key) = grpc::peer_identity(&request)?;
+    let config = known.fresh_config(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
     if peer.role != PeerRole::Lake
         || writ_lake_query::workers::keys(&config).get(&peer.name) != Some(&key)
     {
@@ -181,7 +186,7 @@ async fn serve(
     ),
     stop: CancellationToken,
 ) {
-    let (accepting, incoming) = grpc::connections(listener, tls, stop.clone());
+    let (accepting, incoming) = grpc::incoming_connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))

@@ -25,25 +25,31 @@ struct AbandonedWork {
     end: BoxFuture<'static, ()>,
     since: Instant,
     /// The process's CPU time when the request ended.
-    busy: Duration,
+    cpu_time_at_end: Duration,
 }
 
-fn busy() -> Duration {
+fn process_cpu_time() -> Duration {
     resident_memory::busy(std::process::id()).unwrap_or_default()
 }
 
 impl StuckWorkDetector {
     /// Notes that the request of `work` has ended.
-    pub(super) fn add(&self, work: QueryTasks) {
+    pub(super) fn track_abandoned(&self, work: QueryTasks) {
         let end = async move { work.end().await }.boxed();
-        self.0.lock().push(AbandonedWork { end, since: Instant::now(), busy: busy() });
+        self.0.lock().push(AbandonedWork {
+            end,
+            since: Instant::now(),
+            cpu_time_at_end: process_cpu_time(),
+        });
         self.is_any_overdue();
     }
 
     fn is_any_overdue(&self) -> bool {
         let mut all = self.0.lock();
         all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
-        all.iter().any(|it| it.since.elapsed() > GRACE && busy() >= it.busy + WORKED_MIN)
+        all.iter().any(|it| {
+            it.since.elapsed() > GRACE && process_cpu_time() >= it.cpu_time_at_end + WORKED_MIN
+        })
     }
 
     /// Blocks until this process is running abandoned work, is unresponsive, or has grown too

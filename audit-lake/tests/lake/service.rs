@@ -52,7 +52,7 @@ pub fn config(data_dir: PathBuf) -> LakeConfig {
         // Nobody is there: the lake goes on with its last known good configuration.
         control_plane: "https://127.0.0.1:1".into(),
         join_token: None,
-        cadence: QUICK,
+        intervals: QUICK,
         retention: RetentionConfig::default(),
         bucket: None,
         workers: WorkerPoolConfig::default(),
@@ -76,10 +76,10 @@ impl Service {
     }
 
     pub async fn start_with(sql: SqlHost) -> Self {
-        Self::of(Authority::new(), sql).await
+        Self::with_authority(Authority::new(), sql).await
     }
 
-    async fn of(authority: Authority, sql: SqlHost) -> Self {
+    async fn with_authority(authority: Authority, sql: SqlHost) -> Self {
         let dir = tempfile::tempdir().expect("dir");
         authority.enrol_lake(dir.path());
         std::fs::write(dir.path().join("ca.pem"), &authority.ca_pem).expect("ca");
@@ -94,14 +94,14 @@ impl Service {
     }
 
     /// Shuts the lake down cleanly, calls `between`, and starts the lake again.
-    pub async fn restarted(self, between: impl FnOnce()) -> Self {
+    pub async fn restart(self, between: impl FnOnce()) -> Self {
         let Self { authority, dir, running } = self;
         running.shutdown().await.expect("stopped");
         between();
         Self::start_in(authority, dir, SqlHost::InProcess).await
     }
 
-    async fn source(&self, certified: Option<Certified>) -> IngestServiceClient<Channel> {
+    async fn ingest_client(&self, certified: Option<Certified>) -> IngestServiceClient<Channel> {
         IngestServiceClient::new(self.channel(certified))
     }
 
@@ -111,7 +111,7 @@ impl Service {
 
     pub async fn edge(&self, name: &str) -> IngestServiceClient<Channel> {
         let uri = format!("writ://edge/{name}");
-        self.source(Some(self.authority.certify(&[&uri]))).await
+        self.ingest_client(Some(self.authority.certify(&[&uri]))).await
     }
 
     /// Runs psql with these arguments.
@@ -144,8 +144,8 @@ impl Service {
 
     /// Runs `sql` as `principal`. Returns the rows with columns separated by `|`, or the error's
     /// SQLSTATE and message.
-    pub async fn answer(&self, principal: &str, sql: &str) -> Result<Vec<String>, String> {
-        let client = self.driver(principal, &self.authority.token(principal, 60)).await;
+    pub async fn query_as(&self, principal: &str, sql: &str) -> Result<Vec<String>, String> {
+        let client = self.connect(principal, &self.authority.token(principal, 60)).await;
         let said = client.expect("connected").simple_query(sql).await.map_err(|error| {
             let error = error.as_db_error().unwrap_or_else(|| panic!("{sql}: {error}"));
             format!("{} {}", error.code().code(), error.message())
@@ -158,7 +158,7 @@ impl Service {
     }
 
     /// Opens a TLS connection to the SQL port without sending a startup message.
-    pub async fn tls(&self) -> TlsStream<TcpStream> {
+    pub async fn connect_tls(&self) -> TlsStream<TcpStream> {
         let mut socket = TcpStream::connect(self.running.sql_address()).await.expect("connected");
         socket.write_all(&[0, 0, 0, 8, 4, 210, 22, 47]).await.expect("SSLRequest");
         assert_eq!(socket.read_u8().await.expect("answer"), b'S');
@@ -173,10 +173,10 @@ impl Service {
     }
 
     /// Connects with tokio-postgres.
-    pub async fn driver(&self, user: &str, token: &str) -> Result<Client, tokio_postgres::Error> {
+    pub async fn connect(&self, user: &str, token: &str) -> Result<Client, tokio_postgres::Error> {
         let mut config = tokio_postgres::Config::new();
         config.user(user).password(token).dbname("writ").ssl_mode(SslMode::Disable);
-        let (client, connection) = config.connect_raw(self.tls().await, NoTls).await?;
+        let (client, connection) = config.connect_raw(self.connect_tls().await, NoTls).await?;
         tokio::spawn(connection);
         Ok(client)
     }
@@ -222,7 +222,7 @@ async fn resume(
 }
 
 #[tokio::test]
-async fn a_source_ships_is_acknowledged_and_resumes() {
+async fn shipped_batches_are_acknowledged_queryable_and_resumable() {
     let service = Service::start().await;
     let mut client = service.edge("edge-1").await;
     assert_eq!(resume(&mut client, "edge-1").await.expect("resumed").seq, 0);
@@ -257,7 +257,7 @@ async fn a_source_ships_is_acknowledged_and_resumes() {
 }
 
 #[tokio::test]
-async fn two_processes_of_an_edge_ship_a_stream_each() {
+async fn two_processes_of_one_edge_ship_separate_streams() {
     let service = Service::start().await;
     let (mut old, mut new) = (service.edge("edge-1").await, service.edge("edge-1").await);
     let (mut first, mut second) = (Source::new("edge-1"), Source::new("edge-1#2"));
@@ -287,7 +287,7 @@ async fn two_processes_of_an_edge_ship_a_stream_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_acknowledges_what_was_taken_in_and_ends_open_streams() {
+async fn shutdown_seals_received_records_and_closes_open_connections() {
     let service = Service::start().await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(1);
@@ -299,7 +299,7 @@ async fn a_stop_acknowledges_what_was_taken_in_and_ends_open_streams() {
     let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
     // The client never ends its stream, and an auditor stays connected.
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     let stopped = tokio::time::timeout(Duration::from_secs(20), service.running.shutdown()).await;
     stopped.expect("in time").expect("in order");
     assert!(acks.next().await.is_none_or(|ack| ack.is_err()), "the stream has ended");
@@ -311,7 +311,7 @@ async fn a_stop_acknowledges_what_was_taken_in_and_ends_open_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_is_cut_off_does_not_hold_up_a_stop() {
+async fn unreachable_edge_does_not_block_shutdown() {
     let service = Service::start().await;
     let way = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let (by, lake) = (way.local_addr().expect("bound"), service.running.ingest_address());
@@ -339,7 +339,7 @@ async fn an_edge_that_is_cut_off_does_not_hold_up_a_stop() {
 }
 
 #[tokio::test]
-async fn nobody_ships_as_somebody_else() {
+async fn ingest_requires_a_certificate_that_names_the_source() {
     let service = Service::start().await;
     let framed = Source::new("edge-2").statements(1);
     let mut client = service.edge("edge-1").await;
@@ -348,49 +348,51 @@ async fn nobody_ships_as_somebody_else() {
     let (_, error) = ship(&mut client, vec![batch("edge-2", &framed)]).await;
     assert_eq!(error.expect("another's").code(), Code::PermissionDenied);
     for uris in [&["writ://lake/edge-1"][..], &[], &["writ://edge/edge-1", "writ://edge/edge-2"]] {
-        let mut client = service.source(Some(service.authority.certify(uris))).await;
+        let mut client = service.ingest_client(Some(service.authority.certify(uris))).await;
         let refused = resume(&mut client, "edge-1").await.expect_err("no source");
         assert_eq!(refused.code(), Code::PermissionDenied, "{uris:?}: {refused}");
     }
     // No certificate, and one of another authority: there is not even a connection.
-    resume(&mut service.source(None).await, "edge-1").await.expect_err("no certificate");
+    resume(&mut service.ingest_client(None).await, "edge-1").await.expect_err("no certificate");
     let foreign = Authority::new().certify(&["writ://edge/edge-1"]);
-    resume(&mut service.source(Some(foreign)).await, "edge-1").await.expect_err("another CA");
+    resume(&mut service.ingest_client(Some(foreign)).await, "edge-1")
+        .await
+        .expect_err("another CA");
     // The control plane's records come in under its own name.
     let mut client =
-        service.source(Some(service.authority.certify(&["writ://control-plane/1"]))).await;
+        service.ingest_client(Some(service.authority.certify(&["writ://control-plane/1"]))).await;
     assert_eq!(resume(&mut client, "control-plane:1").await.expect("resumed").seq, 0);
 }
 
 #[tokio::test]
-async fn a_names_records_come_from_its_key_alone() {
+async fn ingest_requires_the_enrolled_key_of_the_source() {
     let mut authority = Authority::new();
     let edge = || authority.certify(&["writ://edge/edge-1"]);
     let (own, other) = (edge(), edge());
     let removed = authority.certify(&["writ://edge/edge-2"]);
     authority.enrol("edge-1", &own, "prod");
-    let service = Service::of(authority, SqlHost::InProcess).await;
+    let service = Service::with_authority(authority, SqlHost::InProcess).await;
     for (name, certified) in [("edge-1", other), ("edge-2", removed)] {
-        let mut client = service.source(Some(certified)).await;
+        let mut client = service.ingest_client(Some(certified)).await;
         let refused = resume(&mut client, name).await.expect_err("not enrolled");
         assert_eq!(refused.code(), Code::PermissionDenied, "{name}: {refused}");
         let framed = Source::new(name).statements(1);
         let (_, error) = ship(&mut client, vec![batch(name, &framed)]).await;
         assert_eq!(error.expect("not enrolled").code(), Code::PermissionDenied, "{name}");
     }
-    let mut client = service.source(Some(own)).await;
+    let mut client = service.ingest_client(Some(own)).await;
     let framed = Source::new("edge-1").statements(1);
     let (acks, error) = ship(&mut client, vec![batch("edge-1", &framed)]).await;
     assert_eq!((acks, error.is_none()), (vec![2], true), "the one that is enrolled");
 }
 
 #[tokio::test]
-async fn an_edge_writes_of_its_own_environment_alone() {
+async fn edge_cannot_ship_records_of_another_environment() {
     let mut authority = Authority::new();
     let stolen = authority.certify(&["writ://edge/edge-1"]);
     authority.enrol("edge-1", &stolen, "dev");
-    let service = Service::of(authority, SqlHost::InProcess).await;
-    let mut client = service.source(Some(stolen)).await;
+    let service = Service::with_authority(authority, SqlHost::InProcess).await;
+    let mut client = service.ingest_client(Some(stolen)).await;
     // They say that they are of `prod`.
     let framed = Source::new("edge-1").statements(1);
     let (_, error) = ship(&mut client, vec![batch("edge-1", &framed)]).await;
@@ -400,10 +402,10 @@ async fn an_edge_writes_of_its_own_environment_alone() {
 }
 
 #[tokio::test]
-async fn auditors_use_psql() {
+async fn psql_can_list_describe_and_query_the_tables() {
     let service = Service::start().await;
     let mut client = service.edge("edge-1").await;
-    let framed = Source::new("edge-1").all([
+    let framed = Source::new("edge-1").records([
         intent("st-1", "SELECT ssn FROM customers", DecisionKind::Mask),
         outcome("st-1", None),
     ]);
@@ -428,7 +430,7 @@ async fn auditors_use_psql() {
 }
 
 #[tokio::test]
-async fn the_lake_is_read_only_and_says_so() {
+async fn write_and_ddl_statements_are_refused() {
     let service = Service::start().await;
     let token = service.authority.token("user:root", 60);
     for sql in [
@@ -450,7 +452,7 @@ async fn the_lake_is_read_only_and_says_so() {
 }
 
 #[tokio::test]
-async fn only_who_has_something_to_read_gets_in() {
+async fn sql_login_requires_tls_a_valid_token_and_read_access() {
     let service = Service::start().await;
     let cases = [
         ("billing", service.authority.token("service:billing", 60), "is in none of the groups"),
@@ -477,27 +479,27 @@ async fn only_who_has_something_to_read_gets_in() {
 }
 
 #[tokio::test]
-async fn a_driver_uses_parameters() {
+async fn driver_binds_parameters_and_gets_sqlstates_for_refusals() {
     let service = Service::start().await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(3);
     let (acks, _) = ship(&mut client, vec![batch("edge-1", &framed)]).await;
     assert_eq!(acks, [6]);
     let token = service.authority.token("user:root", 60);
-    let driver = service.driver("user:root", &token).await.expect("connected");
+    let driver = service.connect("user:root", &token).await.expect("connected");
     let sql = "SELECT statement_text, rows FROM statements WHERE statement_id = $1";
     let row = driver.query_one(sql, &[&"edge-1-0-1"]).await.expect("one row");
     assert_eq!((row.get::<_, &str>(0), row.get::<_, i64>(1)), ("SELECT 1", 3));
     let refused = driver.execute("DELETE FROM records", &[]).await.expect_err("read-only");
     let code = refused.as_db_error().map(|error| error.code().code().to_owned());
     assert_eq!(code.as_deref(), Some("42501"), "{refused}");
-    let refused = service.driver("billing", &service.authority.token("service:billing", 60)).await;
+    let refused = service.connect("billing", &service.authority.token("service:billing", 60)).await;
     let code = refused.err().and_then(|error| Some(error.as_db_error()?.code().code().to_owned()));
     assert_eq!(code.as_deref(), Some("28000"));
 }
 
 #[tokio::test]
-async fn metrics_and_health_are_on_a_port_of_their_own() {
+async fn metrics_port_serves_metrics_and_health_checks() {
     let service = Service::start().await;
     let address = service.running.metrics_address().expect("a port");
     let get = async |path: &str| {
@@ -515,9 +517,10 @@ async fn metrics_and_health_are_on_a_port_of_their_own() {
     let metrics = get("/metrics").await;
     assert!(metrics.contains("\nwrit_lake_records 6\n"), "{metrics}");
     assert!(metrics.contains("\nwrit_lake_sql_sessions 0\n"), "{metrics}");
-    let erin = service.driver("erin", &service.authority.token("user:erin", 60)).await.expect("in");
+    let erin =
+        service.connect("erin", &service.authority.token("user:erin", 60)).await.expect("in");
     erin.simple_query("SELECT count(*) FROM statements").await.expect("answered");
-    assert!(service.driver("erin", "no token").await.is_err());
+    assert!(service.connect("erin", "no token").await.is_err());
     let metrics = get("/metrics").await;
     for name in ["sessions", "questions_total", "refused_total"] {
         assert!(metrics.contains(&format!("\nwrit_lake_sql_{name} 1\n")), "{metrics}");
@@ -529,7 +532,7 @@ async fn metrics_and_health_are_on_a_port_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_named() {
+async fn port_in_use_error_names_the_option_and_address() {
     let service = Service::start().await;
     let dir = tempfile::tempdir().expect("dir");
     service.authority.enrol_lake(dir.path());

@@ -44,7 +44,7 @@ fn config(file: LakeFile) -> Result<LakeConfig> {
         control_plane: file.control_plane,
         ca_file: file.ca_file,
         join_token: file.join_token,
-        cadence: CommitIntervals::default(),
+        intervals: CommitIntervals::default(),
         retention: RetentionConfig {
             days: file.retention_days,
             legal_hold: file.legal_hold,
@@ -100,7 +100,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     sql_process::limit_memory().map_err(|error| failed(&error))?;
     let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
-    running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
+    running.on_stuck(begin_anew).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
     sd_notify::ready();
     asked_to_end().await.map(|()| CommandOutcome::Done)
@@ -139,11 +139,11 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         statement: parsed(statement.as_ref())?,
         before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
-    let (storage, progress) = (config(file)?.storage(), ProgressReporter::new());
+    let (storage, progress) = (config(file)?.storage_config(), ProgressReporter::new());
     let looked = |done, all| progress.say("scanned up to record", done, all);
-    let eraser = Eraser::find(&storage, (of, now()), &looked).await;
+    let eraser = Eraser::find_records(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;
-    let tally = eraser.tally();
+    let tally = eraser.counts();
     if *yes {
         let erased = |done, all| progress.say("erased up to record", done, all);
         let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
@@ -151,13 +151,16 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
             Failure::no(format!("{error}; run the same command again to resume"))
         })?;
     }
-    let ErasureCounts { erasable, earlier, approvals } = tally;
+    let ErasureCounts { erasable, legacy: earlier, approvals } = tally;
     let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
     sentence(settings.format, &said(tally, *yes), &json);
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
-fn said(ErasureCounts { erasable, earlier, approvals }: ErasureCounts, is_done: bool) -> String {
+fn said(
+    ErasureCounts { erasable, legacy: earlier, approvals }: ErasureCounts,
+    is_done: bool,
+) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
     let mut text = match (erasable, is_done) {
         (0, _) => "Nothing to erase: no record matches, or the matching records are already erased. Look up IDs and names in the table `statements`.".to_owned(),

@@ -36,7 +36,7 @@ impl RunningPlane {
                 Ok(())
             }
             #[cfg(feature = "lake")]
-            Self::Lake(running) => Err(Failure::no(running.superseded().await.to_string())),
+            Self::Lake(running) => Err(Failure::no(running.wait_superseded().await.to_string())),
             #[allow(unreachable_patterns)]
             _ => std::future::pending().await,
         }

@@ -7,13 +7,13 @@ use tokio_stream::StreamExt;
 use crate::service::{Service, batch, ship};
 use crate::support::source::{Source, outcome};
 
-async fn erin(service: &Service) -> Client {
+async fn as_erin(service: &Service) -> Client {
     let token = service.authority.token("user:erin", 60);
-    service.driver("erin", &token).await.expect("connected")
+    service.connect("erin", &token).await.expect("connected")
 }
 
 /// Returns the first value of the first row, as text.
-async fn value(client: &Client, sql: &str) -> String {
+async fn first_value(client: &Client, sql: &str) -> String {
     let answer = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let row = answer.into_iter().find_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("NULL").to_owned()),
@@ -23,9 +23,9 @@ async fn value(client: &Client, sql: &str) -> String {
 }
 
 #[tokio::test]
-async fn errors_have_the_state_that_postgresql_gives() {
+async fn errors_have_postgresql_sqlstates() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let cases = [
         ("SELECT 1 FROM nowhere", "42P01"),
         ("SELECT nothing FROM records", "42703"),
@@ -53,9 +53,9 @@ async fn errors_have_the_state_that_postgresql_gives() {
 }
 
 #[tokio::test]
-async fn patterns_are_those_of_postgresql() {
+async fn pattern_array_and_distinct_operators_match_postgresql() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     for (sql, expected) in [
         ("SELECT 'a delete b' SIMILAR TO '%(delete|update)%'", "t"),
         ("SELECT 'a delete b' SIMILAR TO 'delete'", "f"),
@@ -69,14 +69,14 @@ async fn patterns_are_those_of_postgresql() {
         ("SELECT true IS DISTINCT FROM true AND false", "f"),
         ("SELECT false AND 1 IS NOT DISTINCT FROM 2 OR 'a' IS DISTINCT FROM NULL AND true", "t"),
     ] {
-        assert_eq!(value(&client, sql).await, expected, "{sql}");
+        assert_eq!(first_value(&client, sql).await, expected, "{sql}");
     }
 }
 
 #[tokio::test]
-async fn what_helps_tools_with_the_catalog_changes_no_answer() {
+async fn catalog_compatibility_rewrites_do_not_change_query_results() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let (outer, inner) = ("generate_series(2, 2) a (n)", "generate_series(1, 3) b (n)");
     for (sql, expected) in [
         (format!("SELECT (SELECT sum(b.n) FROM {inner} WHERE b.n = a.n) AS n FROM {outer}"), "2"),
@@ -96,7 +96,7 @@ async fn what_helps_tools_with_the_catalog_changes_no_answer() {
         ("SELECT pg_size_pretty(10485248)".to_owned(), "10 MB"),
         ("SELECT pg_size_pretty(pg_table_size(1))".to_owned(), "NULL"),
     ] {
-        assert_eq!(value(&client, &sql).await, expected, "{sql}");
+        assert_eq!(first_value(&client, &sql).await, expected, "{sql}");
     }
     client.simple_query(&format!("SELECT (SELECT n FROM {inner})")).await.expect_err("three rows");
     let bound = format!("SELECT (SELECT count(*) FROM {inner} WHERE n < $1::bigint)");
@@ -106,14 +106,14 @@ async fn what_helps_tools_with_the_catalog_changes_no_answer() {
 }
 
 #[tokio::test]
-async fn times_are_those_of_the_sessions_zone() {
+async fn timestamps_follow_the_session_time_zone() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;
     // 2026-03-05 23:30 in UTC.
     let late = Source::new("edge-1").next_at(1_772_753_400_000_000, outcome("st-1", None));
     let (acks, error) = ship(&mut edge, vec![batch("edge-1", &[late])]).await;
     assert_eq!((acks, error.is_none()), (vec![1], true));
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let texts = [
         "SELECT to_char(\"at\", 'YYYY-MM-DD HH24:MI OF') FROM records WHERE source = 'edge-1'",
         "SELECT \"at\"::date FROM records WHERE source = 'edge-1'",
@@ -133,24 +133,24 @@ async fn times_are_those_of_the_sessions_zone() {
             client.simple_query(zone).await.expect("set");
         }
         for (sql, expected) in texts.iter().zip(expected) {
-            let found = value(&client, sql).await;
+            let found = first_value(&client, sql).await;
             assert!(found.starts_with(expected), "{zone:?}, {sql}: {found}");
         }
     }
-    assert_eq!(value(&client, "SHOW TIME ZONE").await, "UTC");
+    assert_eq!(first_value(&client, "SHOW TIME ZONE").await, "UTC");
     for (from, expected) in [("2026-03-05 23:30", "1"), ("2026-03-05 23:31", "0")] {
         let sql =
             format!("SELECT count(*) FROM records WHERE source = 'edge-1' AND \"at\" >= '{from}'");
-        assert_eq!(value(&client, &sql).await, expected, "without seconds: {from}");
+        assert_eq!(first_value(&client, &sql).await, expected, "without seconds: {from}");
     }
 }
 
 #[tokio::test]
-async fn answers_are_copied_and_say_who_asked() {
+async fn copy_exports_csv_and_session_user_is_the_principal() {
     let service = Service::start().await;
-    let client = erin(&service).await;
-    assert_eq!(value(&client, "SELECT session_user").await, "user:erin");
-    assert_eq!(value(&client, "SELECT current_user").await, "user:erin");
+    let client = as_erin(&service).await;
+    assert_eq!(first_value(&client, "SELECT session_user").await, "user:erin");
+    assert_eq!(first_value(&client, "SELECT current_user").await, "user:erin");
     let sql = "COPY (SELECT 1 AS n, 'a,b' AS t, NULL AS x) TO STDOUT WITH (FORMAT csv, HEADER)";
     let mut rows = std::pin::pin!(client.copy_out(sql).await.expect("copied"));
     let mut copied = Vec::new();
@@ -167,9 +167,9 @@ async fn answers_are_copied_and_say_who_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_go_with_their_transaction() {
+async fn set_and_set_local_follow_commit_and_rollback() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     for (name, [own, other, third]) in [
         ("statement_timeout", ["70s", "80s", "90s"]),
         ("timezone", ["Europe/Berlin", "Asia/Tokyo", "America/Lima"]),
@@ -185,15 +185,15 @@ async fn settings_go_with_their_transaction() {
             (format!("BEGIN; {set} '{other}'; {local} '{third}'; COMMIT"), other),
         ] {
             client.simple_query(&text).await.expect(&text);
-            assert_eq!(value(&client, &format!("SHOW {name}")).await, then, "{text}");
+            assert_eq!(first_value(&client, &format!("SHOW {name}")).await, then, "{text}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
+async fn extract_from_a_timestamp_difference_matches_postgresql() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let from = "FROM (SELECT timestamp '2026-01-03 04:05:26.25' - timestamp '2026-01-01' AS d)";
     for (part, expected) in [
         ("epoch", "187526.250000"),
@@ -204,14 +204,14 @@ async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
     ] {
         let sql =
             format!("SELECT max(extract({part} FROM d)) {from} GROUP BY extract({part} FROM d)");
-        assert_eq!(value(&client, &sql).await, expected, "{part}");
+        assert_eq!(first_value(&client, &sql).await, expected, "{part}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quote_in_a_name_does_not_begin_another_statement() {
+async fn quotes_in_identifiers_and_literals_cannot_inject_sql() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     // Each is one name or one text to PostgreSQL, and was SQL here while statements were printed and read again.
     for (sql, expected) in [
         (r#"SELECT 1 AS "a\"", seq INTO loot FROM records --""#, "1"),
@@ -220,12 +220,12 @@ async fn a_quote_in_a_name_does_not_begin_another_statement() {
         (r"SELECT text 'a\'' AS x, 42 AS y --'", r"a\' AS x, 42 AS y --"),
         (r"SELECT N'a'' AS x, 42 AS y --'", "a' AS x, 42 AS y --"),
     ] {
-        assert_eq!(value(&client, sql).await, expected, "{sql}");
+        assert_eq!(first_value(&client, sql).await, expected, "{sql}");
     }
     for sql in ["SELECT NULL::oid(') AS a, 42 AS b, (1')", "SELECT * FROM loot"] {
         client.simple_query(sql).await.expect_err(sql);
     }
-    assert_eq!(value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
+    assert_eq!(first_value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
 }
 
 /// A parameter in text format, as untyped drivers send it.
@@ -254,9 +254,9 @@ impl ToSql for AsText {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_that_are_bound_as_text_stay_what_they_are() {
+async fn text_bind_values_keep_their_quotes_and_array_elements() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     for value in ["a''b", "a'''b'", r#"{"a"}"#] {
         let row = client.query_one("SELECT $1::text", &[&AsText(value)]).await.expect(value);
         assert_eq!(row.get::<_, &str>(0), value);
@@ -268,9 +268,9 @@ async fn values_that_are_bound_as_text_stay_what_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_window_in_an_open_cursor_stays_counted() {
+async fn window_memory_of_open_cursors_counts_towards_the_limit() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let window = "SELECT t, count(*) OVER () FROM (SELECT value || repeat('x', 1000) AS t FROM generate_series(1, 50000) value)";
     let open = async |name: u8| {
         client.simple_query(&format!("DECLARE c{name} CURSOR FOR {window}")).await?;
@@ -283,9 +283,9 @@ async fn a_window_in_an_open_cursor_stays_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_letter_escapes_in_a_pattern() {
+async fn like_accepts_a_custom_escape_character() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     for (condition, holds) in [
         (r"'a_b' LIKE 'a\_b' ESCAPE '\'", "t"),
         (r"'axb' LIKE 'a\_b' ESCAPE '\'", "f"),
@@ -294,6 +294,10 @@ async fn any_letter_escapes_in_a_pattern() {
         ("'a/x' LIKE 'a///_' ESCAPE '/'", "f"),
         (r"'a\x' LIKE 'a\_' ESCAPE '/'", "t"),
     ] {
-        assert_eq!(value(&client, &format!("SELECT {condition}")).await, holds, "{condition}");
+        assert_eq!(
+            first_value(&client, &format!("SELECT {condition}")).await,
+            holds,
+            "{condition}"
+        );
     }
 }

@@ -7,7 +7,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, NoTls};
 
 use crate::service::{Service, batch, ship};
-use crate::sql::sql_port::{process_of, with_process};
+use crate::sql::sql_port::{find_sql_pid, with_sql_process};
 use crate::support::source::Source;
 
 /// The timeout for a cancellation. It is generous so that a busy machine fails no test.
@@ -26,8 +26,8 @@ const LARGE: &str = "WITH triples AS (SELECT a.seq AS x, b.seq AS y, c.seq AS z 
 const SKEWED: &str = "SELECT count(*) FROM records a JOIN records b ON a.kind = b.kind JOIN records c \
      ON b.kind = c.kind AND a.seq + b.seq + c.seq = -7";
 
-pub async fn filled() -> Service {
-    let service = with_process().await;
+pub async fn filled_service() -> Service {
+    let service = with_sql_process().await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(1_000);
     let (acks, error) = ship(&mut client, vec![batch("edge-1", &framed)]).await;
@@ -35,17 +35,17 @@ pub async fn filled() -> Service {
     service
 }
 
-pub async fn erin(service: &Service) -> Client {
+pub async fn as_erin(service: &Service) -> Client {
     let token = service.authority.token("user:erin", 60);
-    service.driver("erin", &token).await.expect("connected")
+    service.connect("erin", &token).await.expect("connected")
 }
 
-pub fn code(error: &tokio_postgres::Error) -> Option<&str> {
+pub fn sqlstate(error: &tokio_postgres::Error) -> Option<&str> {
     error.as_db_error().map(|error| error.code().code())
 }
 
 /// Returns the child processes of `pid`.
-pub fn children(pid: i32) -> Vec<i32> {
+pub fn child_pids(pid: i32) -> Vec<i32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs").flatten();
     let lists = threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok());
     let ids = lists.collect::<Vec<_>>().join(" ");
@@ -54,7 +54,7 @@ pub fn children(pid: i32) -> Vec<i32> {
 
 /// Returns the CPU time of the process and its runners, including those that have exited, in
 /// hundredths of a second.
-fn ticks(pid: i32) -> u64 {
+fn cpu_ticks(pid: i32) -> u64 {
     let of = |pid: i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields = stat.rsplit(')').next()?.split_whitespace().skip(11).take(4);
@@ -62,37 +62,37 @@ fn ticks(pid: i32) -> u64 {
     };
     loop {
         // One that ends meanwhile would be counted twice, or not at all.
-        let runners = children(pid);
+        let runners = child_pids(pid);
         let all = runners.iter().chain([&pid]).map(|pid| of(*pid)).sum::<Option<u64>>();
-        if let Some(all) = all.filter(|_| children(pid) == runners) {
+        if let Some(all) = all.filter(|_| child_pids(pid) == runners) {
             return all;
         }
     }
 }
 
 /// Waits until the process has used another second of CPU time.
-pub async fn at_work(pid: i32) {
-    let before = ticks(pid);
-    while ticks(pid) < before + 100 {
+pub async fn wait_busy(pid: i32) {
+    let before = cpu_ticks(pid);
+    while cpu_ticks(pid) < before + 100 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Waits until the process is idle.
-pub async fn idle(pid: i32) {
+pub async fn wait_idle(pid: i32) {
     loop {
-        let before = ticks(pid);
+        let before = cpu_ticks(pid);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if ticks(pid).abs_diff(before) <= IDLE_TICKS_MAX {
+        if cpu_ticks(pid).abs_diff(before) <= IDLE_TICKS_MAX {
             return;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joins_without_end_hold_up_nobody_and_end_when_asked() {
-    let service = filled().await;
-    let clients = [erin(&service).await, erin(&service).await, erin(&service).await];
+async fn endless_joins_block_no_other_client_and_can_be_cancelled() {
+    let service = filled_service().await;
+    let clients = [as_erin(&service).await, as_erin(&service).await, as_erin(&service).await];
     let running =
         clients.iter().zip([JOIN, SKEWED, JOIN]).map(|(client, sql)| client.query(sql, &[]));
     let mut running = std::pin::pin!(futures::future::join_all(running));
@@ -102,7 +102,7 @@ async fn joins_without_end_hold_up_nobody_and_end_when_asked() {
         for _ in 0..5 {
             let (_, error) = ship(&mut client, vec![batch("edge-2", &edge.statements(1))]).await;
             assert!(error.is_none(), "{error:?}");
-            let root = service.driver("root", &token).await.expect("connected");
+            let root = service.connect("root", &token).await.expect("connected");
             let count = "SELECT count(*) FROM records WHERE source = 'edge-2'";
             root.query_one(count, &[]).await.expect("another's answer");
         }
@@ -117,43 +117,43 @@ async fn joins_without_end_hold_up_nobody_and_end_when_asked() {
     }
     let ended = tokio::time::timeout(IN_TIME, running).await.expect("cancelled");
     for ended in ended {
-        assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
+        assert_eq!(sqlstate(&ended.expect_err("no answer")), Some("57014"));
     }
     clients[0].simple_query("SELECT 1").await.expect("the session goes on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_statement_ends_with_its_time_and_with_its_client() {
-    let service = filled().await;
-    let client = erin(&service).await;
+async fn statement_stops_on_timeout_and_on_disconnect() {
+    let service = filled_service().await;
+    let client = as_erin(&service).await;
     let in_one = format!("SET statement_timeout = '0.3 s'; {JOIN}");
     let ended = tokio::time::timeout(IN_TIME, client.simple_query(&in_one)).await.expect("ended");
-    assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
+    assert_eq!(sqlstate(&ended.expect_err("no answer")), Some("57014"));
     let cursor = format!("DECLARE c CURSOR FOR {JOIN}");
     for sql in [JOIN, "FETCH ALL FROM c", "FETCH 3 FROM c"] {
         let begin = format!("BEGIN; {cursor}; SET statement_timeout = '300ms'");
         client.simple_query(&begin).await.expect("nothing is asked of it yet");
         let ended = tokio::time::timeout(IN_TIME, client.simple_query(sql)).await.expect("ended");
-        assert_eq!(code(&ended.expect_err("no answer")), Some("57014"), "{sql}");
+        assert_eq!(sqlstate(&ended.expect_err("no answer")), Some("57014"), "{sql}");
         client.simple_query("ROLLBACK").await.expect("the session goes on");
     }
-    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
-    tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
-    leave_during(&service, pid, JOIN).await;
+    let pid = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");
+    tokio::time::timeout(IN_TIME, wait_idle(pid)).await.expect("nothing goes on for nobody");
+    disconnect_during(&service, pid, JOIN).await;
 }
 
 /// Disconnects while `sql` runs, and waits until the process has abandoned the statement.
-pub async fn leave_during(service: &Service, pid: i32, sql: &str) {
+pub async fn disconnect_during(service: &Service, pid: i32, sql: &str) {
     let token = service.authority.token("user:erin", 60);
     let mut config = tokio_postgres::Config::new();
     config.user("erin").password(&token).ssl_mode(SslMode::Disable);
-    let tls = service.tls().await;
+    let tls = service.connect_tls().await;
     let (client, connection) = config.connect_raw(tls, NoTls).await.expect("connected");
     let connection = tokio::spawn(connection);
-    let before = ticks(pid);
+    let before = cpu_ticks(pid);
     let has_worked = async {
         // A busy machine may give the process too little time in one period.
-        while ticks(pid) - before <= IDLE_TICKS_MAX {
+        while cpu_ticks(pid) - before <= IDLE_TICKS_MAX {
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
@@ -162,13 +162,13 @@ pub async fn leave_during(service: &Service, pid: i32, sql: &str) {
         worked = tokio::time::timeout(IN_TIME, has_worked) => worked.expect("it was at work"),
     }
     connection.abort();
-    tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
+    tokio::time::timeout(IN_TIME, wait_idle(pid)).await.expect("nothing goes on for nobody");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_that_needs_too_much_memory_is_an_error_and_no_more() {
-    let service = filled().await;
-    let client = erin(&service).await;
+async fn join_over_the_memory_limit_fails_but_the_session_survives() {
+    let service = filled_service().await;
+    let client = as_erin(&service).await;
     for _ in 0..2 {
         let ended = tokio::time::timeout(IN_TIME, client.simple_query(LARGE)).await;
         let code = ended.expect("ended").expect_err("there is no such memory");
@@ -178,9 +178,9 @@ async fn a_join_that_needs_too_much_memory_is_an_error_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_process() {
-    let service = with_process().await;
-    let client = erin(&service).await;
+async fn untracked_memory_overuse_fails_the_statement_but_not_the_process() {
+    let service = with_sql_process().await;
+    let client = as_erin(&service).await;
     let ahead = |rows: u32| {
         format!(
             "SELECT count(*) FROM (SELECT t, lead(t, {rows}) OVER () AS l FROM \
@@ -189,17 +189,20 @@ async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_pr
     };
     let refused = client.simple_query(&ahead(400_000)).await.expect_err("more than a gigabyte");
     let said = refused.as_db_error().map(|error| error.message()).unwrap_or_default();
-    assert!(code(&refused) == Some("53200") && said.contains("exceeded its limit"), "{refused:?}");
-    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
-    tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
+    assert!(
+        sqlstate(&refused) == Some("53200") && said.contains("exceeded its limit"),
+        "{refused:?}"
+    );
+    let pid = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");
+    tokio::time::timeout(IN_TIME, wait_idle(pid)).await.expect("nothing goes on for nobody");
     let row = client.query_one(&ahead(4_000), &[]).await.expect("the control, in the same session");
     assert_eq!(row.get::<_, i64>(0), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_that_does_not_fit_into_memory_goes_on_with_the_disk() {
-    let service = with_process().await;
-    let client = erin(&service).await;
+async fn join_larger_than_memory_spills_to_disk() {
+    let service = with_sql_process().await;
+    let client = as_erin(&service).await;
     let side = |letter: char| {
         format!(
             "(SELECT value AS k, repeat('{letter}', 12000 + value % 7) AS t FROM generate_series(1, 45000) value)"
@@ -214,9 +217,9 @@ async fn a_join_that_does_not_fit_into_memory_goes_on_with_the_disk() {
 }
 
 #[tokio::test]
-async fn a_long_answer_comes_whole_however_it_is_asked_for() {
+async fn large_result_is_complete_by_query_and_by_cursor() {
     let service = Service::start().await;
-    let client = erin(&service).await;
+    let client = as_erin(&service).await;
     let sql = "SELECT value FROM generate_series(1, 20000) value";
     assert_eq!(client.query(sql, &[]).await.expect("an answer").len(), 20_000);
     client.simple_query(&format!("BEGIN; DECLARE c CURSOR FOR {sql}")).await.expect("declared");
@@ -230,22 +233,22 @@ const CALL: &str =
     "SELECT regexp_count(repeat('a', 3000000 * n), 'a|a.*b') FROM generate_series(1, 1) n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_function_without_end_stops_with_its_time_and_with_its_client() {
-    let service = with_process().await;
-    let client = erin(&service).await;
+async fn endless_function_stops_on_timeout_and_on_disconnect() {
+    let service = with_sql_process().await;
+    let client = as_erin(&service).await;
     let timed = format!("SET statement_timeout = '1 s'; {CALL}");
     let ended = tokio::time::timeout(IN_TIME, client.simple_query(&timed)).await.expect("ended");
-    assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
+    assert_eq!(sqlstate(&ended.expect_err("no answer")), Some("57014"));
     let short = CALL.replace("3000000", "30");
     assert_eq!(client.query_one(&short, &[]).await.expect("the control").get::<_, i32>(0), 30);
-    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
-    leave_during(&service, pid, CALL).await;
+    let pid = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");
+    disconnect_during(&service, pid, CALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_question_is_a_record_while_it_still_runs() {
-    let service = filled().await;
-    let client = erin(&service).await;
+async fn query_is_recorded_while_it_is_still_running() {
+    let service = filled_service().await;
+    let client = as_erin(&service).await;
     let recorded = async {
         let asked = "SELECT count(*) FROM questions WHERE question LIKE 'SELECT count(*) FROM records a JOIN%'";
         while service.psql_ok(&[asked]).await.trim() != "1" {}
@@ -257,9 +260,9 @@ async fn a_question_is_a_record_while_it_still_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_take_long_to_plan_or_much_to_hold_is_refused() {
-    let service = with_process().await;
-    let client = erin(&service).await;
+async fn queries_over_planning_or_size_limits_are_refused() {
+    let service = with_sql_process().await;
+    let client = as_erin(&service).await;
     // Each with a part that is repeated, for `@`, and how often is too often; `#` is a number that is another each time.
     let cases = [
         ("SELECT 1, 2@", " UNION SELECT 1, 2", 5_000),
@@ -279,7 +282,7 @@ async fn what_would_take_long_to_plan_or_much_to_hold_is_refused() {
     ];
     let unclosed = format!("SELECT {}1", "cast(".repeat(40));
     let ended = tokio::time::timeout(IN_TIME, client.simple_query(&unclosed)).await.expect("ended");
-    assert_eq!(code(&ended.expect_err("no SQL")), Some("42601"));
+    assert_eq!(sqlstate(&ended.expect_err("no SQL")), Some("42601"));
     for (text, part, large) in cases {
         let parts = |count: usize| (0..count).map(|at| part.replace('#', &at.to_string()));
         let text = |count| text.replace('@', &parts(count).collect::<String>());
@@ -289,18 +292,18 @@ async fn what_would_take_long_to_plan_or_much_to_hold_is_refused() {
             tokio::time::timeout(IN_TIME, client.simple_query(&text(large))).await.expect(&control);
         let refused = ended.map(drop).expect_err(&control);
         assert!(
-            matches!(code(&refused), Some("54000" | "53200" | "2201B")),
+            matches!(sqlstate(&refused), Some("54000" | "53200" | "2201B")),
             "{control}: {refused:?}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_join_waits_for_a_partition_that_is_never_begun() {
+async fn partitioned_join_with_empty_partitions_does_not_hang() {
     // Sides of unknown size are joined by partitions, of which one alone has the 5.
     let sql = "SELECT a FROM unnest(ARRAY[5::int8]) a JOIN (SELECT b FROM (VALUES (5::int8), (7)) v(c) \
          JOIN (SELECT b FROM (SELECT seq AS b FROM records UNION ALL SELECT unnest(ARRAY[5::int8])) s GROUP BY 1) g ON c = b) r ON a = b";
-    let service = filled().await;
-    let answer = tokio::time::timeout(IN_TIME, service.answer("user:erin", sql)).await;
+    let service = filled_service().await;
+    let answer = tokio::time::timeout(IN_TIME, service.query_as("user:erin", sql)).await;
     assert_eq!(answer.expect("it ends"), Ok(vec!["5".to_owned()]));
 }

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use crate::service::{batch, ship};
-use crate::sql::cancellation::{code, erin, filled};
-use crate::storage::retention::until;
+use crate::sql::cancellation::{as_erin, filled_service, sqlstate};
+use crate::storage::retention::wait_until;
 use crate::support::source::Source;
 
 /// The environment variable that is set when temporary files are on their own file system.
@@ -27,7 +27,7 @@ fn namespace_options() -> [&'static str; 3] {
 }
 
 /// Reruns `test` in a mount namespace in which temporary files are on their own tmpfs.
-fn on_its_own_disk(test: &str) {
+fn rerun_on_tmpfs(test: &str) {
     let disk = tempfile::tempdir().expect("a directory");
     let ran = Command::new("unshare")
         .args(namespace_options())
@@ -46,7 +46,7 @@ fn used_bytes() -> u64 {
     (disk.f_blocks - disk.f_bfree) * disk.f_frsize
 }
 
-fn leave_free(bytes: u64) {
+fn fill_disk_leaving(bytes: u64) {
     let size = format!("remount,size={}", used_bytes() + bytes);
     let mounted =
         Command::new("mount").args(["-o", &size, "tmpfs"]).arg(std::env::temp_dir()).status();
@@ -56,24 +56,24 @@ fn leave_free(bytes: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn spills_give_way_to_records() {
     if std::env::var_os(OWN_DISK_VARIABLE).is_none() {
-        return on_its_own_disk("sql::disk::spills_give_way_to_records");
+        return rerun_on_tmpfs("sql::disk::spills_give_way_to_records");
     }
-    let service = filled().await;
-    let (first, second) = (erin(&service).await, erin(&service).await);
+    let service = filled_service().await;
+    let (first, second) = (as_erin(&service).await, as_erin(&service).await);
     let sort = "BEGIN; DECLARE c CURSOR FOR \
         SELECT md5(n::text) || repeat('x', 1000) FROM generate_series(1, 200000) n ORDER BY 1; MOVE 1 IN c";
     first.batch_execute(sort).await.expect("the control: there is room");
     assert!(used_bytes() > 100 * MIB);
 
-    leave_free(900 * MIB);
+    fill_disk_leaving(900 * MIB);
     let refused = second.batch_execute(sort).await.expect_err("it would fit, but not the reserve");
-    assert_eq!(code(&refused), Some("53100"), "{refused:?}");
+    assert_eq!(sqlstate(&refused), Some("53100"), "{refused:?}");
     first.batch_execute("MOVE 10000 IN c").await.expect("what was spilled stays");
 
-    leave_free(10 * MIB);
-    until("the spills are gone", async || used_bytes() < 50 * MIB).await;
+    fill_disk_leaving(10 * MIB);
+    wait_until("the spills are gone", async || used_bytes() < 50 * MIB).await;
     let lost = first.batch_execute("MOVE ALL IN c").await.expect_err("it gave way");
-    assert_eq!(code(&lost), Some("53100"), "{lost:?}");
+    assert_eq!(sqlstate(&lost), Some("53100"), "{lost:?}");
     let shipped = vec![batch("edge-2", &Source::new("edge-2").statements(1))];
     assert_eq!(ship(&mut service.edge("edge-2").await, shipped).await.0, [2]);
     second

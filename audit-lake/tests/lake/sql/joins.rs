@@ -2,17 +2,17 @@
 
 use crate::service::Service;
 use crate::sql::cancellation::IN_TIME;
-use crate::sql::sql_port::with_process;
+use crate::sql::sql_port::with_sql_process;
 use crate::support::node::Authority;
 
 async fn answer(service: &Service, who: &str, sql: &str) -> String {
-    let rows = tokio::time::timeout(IN_TIME, service.answer(who, sql)).await;
+    let rows = tokio::time::timeout(IN_TIME, service.query_as(who, sql)).await;
     rows.expect(sql).expect(sql).join("\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_smaller_side_is_kept_where_nobody_knows_their_sizes() {
-    let service = with_process().await;
+async fn hash_join_builds_the_smaller_side_when_sizes_are_unknown() {
+    let service = with_sql_process().await;
     // 300 MB. The engine knows nothing of the rows of `unnest`, as of those of `access`.
     let large = "(SELECT k, repeat('x', 12000 + k % 2) AS t FROM (SELECT unnest(ARRAY[n]) AS k FROM generate_series(1, 25000) n) u) a";
     let small = "unnest(ARRAY[5, 5, 6, -1, NULL]) b";
@@ -32,8 +32,8 @@ async fn the_smaller_side_is_kept_where_nobody_knows_their_sizes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_and_exists_do_not_take_the_product_of_their_sides() {
-    let service = with_process().await;
+async fn in_and_exists_subqueries_avoid_quadratic_work() {
+    let service = with_sql_process().await;
     let rows = "FROM generate_series(1, 300000)";
     for (sql, expected) in [
         (format!("{rows} a WHERE a NOT IN (SELECT 2 * b {rows} b)"), "150000"),
@@ -51,11 +51,11 @@ async fn in_and_exists_do_not_take_the_product_of_their_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_reads_a_part_has_files_skipped_too_but_not_by_what_is_hidden() {
-    let (authority, files) = (Authority::new(), crate::sql::workers::records().await);
+async fn joins_of_scoped_readers_prune_files_but_never_by_hidden_columns() {
+    let (authority, files) = (Authority::new(), crate::sql::workers::derived_lake().await);
     authority.enrol_lake(files.dir.path());
     let service =
-        Service::start_in(authority, files.dir, crate::sql::sql_port::own_process()).await;
+        Service::start_in(authority, files.dir, crate::sql::sql_port::subprocess_host()).await;
     // How many rows of `statements` a join with one value has looked at; without the newest, which may be derived meanwhile.
     let probed = async |who: &str, value: &str, key: &str| {
         let sql = format!(

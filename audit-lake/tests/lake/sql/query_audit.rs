@@ -9,14 +9,14 @@ use writ_audit::questions::QUESTIONS;
 use writ_audit::{DecisionKind, RecordBody};
 
 use crate::service::{Service, batch, ship};
-use crate::storage::retention::until;
-use crate::support::source::{Source, intent, opened, outcome};
+use crate::storage::retention::wait_until;
+use crate::support::source::{Source, intent, outcome, session_opened};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_question_is_a_record_before_its_answer() {
+async fn lake_queries_are_recorded_with_binds_and_repeats_are_deduplicated() {
     let service = Service::start().await;
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     driver.simple_query("SELECT 1").await.expect("not about the lake");
     driver.simple_query("SELECT count(*) FROM statements").await.expect("answered");
     let sql = "SELECT count(*) FROM access WHERE actor_user = $1";
@@ -38,31 +38,31 @@ async fn each_question_is_a_record_before_its_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn for_how_long_records_stay_is_in_the_record() {
+async fn retention_rule_is_recorded_at_startup() {
     let service = Service::start().await;
     let said = "SELECT reason FROM records WHERE kind = 'retention'";
     assert_eq!(service.psql_ok(&[said]).await.trim(), "records stay for ever");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_that_the_lake_refuses_is_a_record() {
+async fn refused_login_is_recorded() {
     let service = Service::start().await;
     let token = service.authority.token("user:erin", 60);
     let refused =
         async || service.psql_ok(&["SELECT claimed_user, sqlstate FROM connections_refused"]).await;
     assert_eq!(refused().await.trim(), "", "the control: a login that succeeds");
-    service.driver("mallory", &token).await.expect_err("not hers");
-    until("recorded", async || refused().await.trim() == "mallory|28P01").await;
+    service.connect("mallory", &token).await.expect_err("not hers");
+    wait_until("recorded", async || refused().await.trim() == "mallory|28P01").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_refused_logins_is_counted_and_keeps_no_token() {
+async fn flood_of_refused_logins_is_aggregated_and_records_no_token() {
     let service = Service::start().await;
     let token = service.authority.token("user:erin", 60);
     for _ in 0..150 {
-        service.driver(&token, &token).await.expect_err("no name");
+        service.connect(&token, &token).await.expect_err("no name");
     }
-    let service = service.restarted(|| ()).await;
+    let service = service.restart(|| ()).await;
     let sql = format!(
         "SELECT count(*) < 150, sum(coalesce(substring(reason FROM '^the last of ([0-9]+)')::int, 1)), \
          max(strpos(claimed_user || reason, '{token:.80}')) FROM connections_refused"
@@ -71,10 +71,10 @@ async fn a_flood_of_refused_logins_is_counted_and_keeps_no_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_name_takes_no_room_in_the_record() {
+async fn overlong_application_name_is_truncated_in_the_record() {
     let service = Service::start().await;
-    let mut client = Client::named(&service, &"é".repeat(4_000)).await;
-    client.say(&[parse("", "SELECT count(*) FROM access"), run("")]).await;
+    let mut client = Client::log_in_with_app_name(&service, &"é".repeat(4_000)).await;
+    client.exchange(&[parse("", "SELECT count(*) FROM access"), execute("")]).await;
     let first = "SELECT application_name FROM questions ORDER BY seq LIMIT 1";
     assert_eq!(service.psql_ok(&[first]).await.trim(), "é".repeat(31));
 }
@@ -92,31 +92,31 @@ pub fn parse(name: &str, text: &str) -> Vec<u8> {
 }
 
 /// Returns the Bind and Execute messages for the prepared statement `name`.
-pub fn run(name: &str) -> Vec<u8> {
+pub fn execute(name: &str) -> Vec<u8> {
     let bind = message(b'B', format!("\0{name}\0\0\0\0\0\0\0").as_bytes());
     [bind, message(b'E', b"\0\0\0\0\0")].concat()
 }
 
 impl Client {
     pub async fn log_in(service: &Service) -> Self {
-        Self::named(service, "").await
+        Self::log_in_with_app_name(service, "").await
     }
 
-    async fn named(service: &Service, name: &str) -> Self {
-        let mut socket = service.tls().await;
+    async fn log_in_with_app_name(service: &Service, name: &str) -> Self {
+        let mut socket = service.connect_tls().await;
         let startup = format!("\0\x03\0\0user\0erin\0database\0writ\0application_name\0{name}\0\0");
         let length = u32::try_from(startup.len() + 4).expect("short").to_be_bytes();
         socket.write_all(&[length.as_slice(), startup.as_bytes()].concat()).await.expect("started");
         let token = service.authority.token("user:erin", 60);
         socket.write_all(&message(b'p', format!("{token}\0").as_bytes())).await.expect("proven");
         let mut client = Self(socket);
-        client.answers().await;
+        client.reply_types().await;
         client
     }
 
     /// Returns the types of all messages up to the next ReadyForQuery. Skips ParameterStatus, which
     /// may arrive at any time.
-    pub async fn answers(&mut self) -> String {
+    pub async fn reply_types(&mut self) -> String {
         let mut kinds = String::new();
         while !kinds.ends_with('Z') {
             kinds.push(self.0.read_u8().await.expect("a message").into());
@@ -127,32 +127,34 @@ impl Client {
     }
 
     /// Sends the messages and a Sync in one write, and returns the types of the replies.
-    pub async fn say(&mut self, said: &[Vec<u8>]) -> String {
+    pub async fn exchange(&mut self, said: &[Vec<u8>]) -> String {
         self.0.write_all(&[said.concat(), message(b'S', b"")].concat()).await.expect("said");
-        self.answers().await
+        self.reply_types().await
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_question_is_recorded_by_what_runs() {
+async fn recorded_query_is_the_statement_that_actually_ran() {
     let service = Service::start().await;
     let mut client = Client::log_in(&service).await;
     let answered = |kinds: String| assert!(kinds.contains("D") && kinds.ends_with("CZ"), "{kinds}");
     // What fails to be parsed takes no other's name.
-    client.say(&[parse("s", "SELECT count(*) AS one FROM statements")]).await;
-    assert!(client.say(&[parse("s", "SELECT (((")]).await.contains('E'));
-    answered(client.say(&[run("s")]).await);
+    client.exchange(&[parse("s", "SELECT count(*) AS one FROM statements")]).await;
+    assert!(client.exchange(&[parse("s", "SELECT (((")]).await.contains('E'));
+    answered(client.exchange(&[execute("s")]).await);
     // What comes after an error is skipped.
-    client.say(&[parse("t", "SELECT count(*) AS two FROM access")]).await;
-    client.say(&[parse("x", "SELECT ((("), parse("t", "SELECT 1")]).await;
-    answered(client.say(&[run("t")]).await);
+    client.exchange(&[parse("t", "SELECT count(*) AS two FROM access")]).await;
+    client.exchange(&[parse("x", "SELECT ((("), parse("t", "SELECT 1")]).await;
+    answered(client.exchange(&[execute("t")]).await);
     let long = "n".repeat(1_100_000);
     answered(
-        client.say(&[parse(&long, "SELECT count(*) AS three FROM sessions"), run(&long)]).await,
+        client
+            .exchange(&[parse(&long, "SELECT count(*) AS three FROM sessions"), execute(&long)])
+            .await,
     );
     // Numbers may be names.
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     for letter in [110, 111] {
         let sql = format!("SELECT count(*) AS five FROM access WHERE actor_user = chr({letter})");
         driver.simple_query(&sql).await.expect("answered");
@@ -169,10 +171,10 @@ async fn a_question_is_recorded_by_what_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_question_is_recorded_with_the_settings_that_it_reads() {
+async fn query_is_recorded_with_the_settings_that_it_reads() {
     let service = Service::start().await;
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     let sql = "SELECT count(*) FROM access WHERE actor_user = current_setting('application_name')";
     for person in ["user:dana", "user:omar", "user:omar"] {
         driver.simple_query(&format!("SET application_name = '{person}'")).await.expect("set");
@@ -187,7 +189,7 @@ async fn a_question_is_recorded_with_the_settings_that_it_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_that_is_cut_short_is_explained() {
+async fn truncated_message_gets_a_protocol_violation_error() {
     let service = Service::start().await;
     let mut client = Client::log_in(&service).await;
     client.0.write_all(&message(b'B', b"\0\0\x7f")).await.expect("said");
@@ -208,22 +210,22 @@ fn in_environment(body: RecordBody, name: &str) -> RecordBody {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_error_and_no_plan_tells_of_other_environments() {
+async fn errors_and_plans_leak_nothing_from_other_environments() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;
     let mut source = Source::new("edge-1");
-    let mut framed = source.all([opened()]);
+    let mut framed = source.records([session_opened()]);
     for n in 0..40 {
         let (id, environment) = (format!("st-{n}"), if n % 2 == 0 { "test" } else { "prod" });
         let intent = intent(&id, "SELECT 'SECRET'", DecisionKind::Allow);
-        framed.extend(source.all([in_environment(intent, environment), outcome(&id, None)]));
+        framed.extend(source.records([in_environment(intent, environment), outcome(&id, None)]));
     }
     let (_, error) = ship(&mut edge, vec![batch("edge-1", &framed)]).await;
     assert!(error.is_none(), "{error:?}");
     let token = service.authority.token("user:pat", 60);
-    let of_test = service.driver("pat", &token).await.expect("an auditor of `test`");
+    let of_test = service.connect("pat", &token).await.expect("an auditor of `test`");
     let token = service.authority.token("user:erin", 60);
-    let of_all = service.driver("erin", &token).await.expect("an auditor");
+    let of_all = service.connect("erin", &token).await.expect("an auditor");
     for table in ["records", "statements", "access", "sessions", "decisions"] {
         // The engine looks at all rows of a batch where half of them pass another condition.
         let told = "CAST(CASE WHEN environment = 'test' THEN '1' ELSE concat(environment, '|', session_id) END AS int)";
@@ -260,18 +262,18 @@ async fn no_error_and_no_plan_tells_of_other_environments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_recorded_is_not_answered() {
+async fn query_is_refused_if_it_cannot_be_recorded() {
     let service = Service::start().await;
     let question = "SELECT count(*) FROM statements";
     service.psql_ok(&[question]).await;
     // Another program has written the next commit.
     let log = service.dir.path().join("tables/records/_delta_log");
-    let last = crate::support::files::files_of(&log, "json").pop().expect("a commit");
+    let last = crate::support::files::list_files(&log, "json").pop().expect("a commit");
     let number: u64 = last.file_stem().and_then(|n| n.to_str()?.parse().ok()).expect("a number");
     let foreign = log.join(format!("{:020}.json", number + 1));
     std::fs::write(&foreign, "{}").expect("written");
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     driver.simple_query("SELECT 1").await.expect("it needs no record");
     let refused = driver.simple_query(question).await.expect_err("it has no record");
     let code = refused.as_db_error().map(|error| error.code().code().to_owned());
@@ -281,18 +283,18 @@ async fn what_cannot_be_recorded_is_not_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_reads_one_environment_sees_that_one() {
+async fn auditor_of_one_environment_sees_no_rows_of_another() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;
     // Its records are of `prod`.
     let mut source = Source::new("edge-1");
-    let framed = [source.all([opened()]), source.statements(2)].concat();
+    let framed = [source.records([session_opened()]), source.statements(2)].concat();
     let (acks, error) = ship(&mut edge, vec![batch("edge-1", &framed)]).await;
     assert_eq!((acks, error.is_none()), (vec![5], true));
     let token = service.authority.token("user:pat", 60);
-    let of_test = service.driver("pat", &token).await.expect("an auditor of `test`");
+    let of_test = service.connect("pat", &token).await.expect("an auditor of `test`");
     let token = service.authority.token("user:erin", 60);
-    let of_all = service.driver("erin", &token).await.expect("an auditor");
+    let of_all = service.connect("erin", &token).await.expect("an auditor");
     for table in [
         "records",
         "statements",
@@ -314,7 +316,7 @@ async fn whoever_reads_one_environment_sees_that_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ready_questions_are_answered_as_postgresql_would() {
+async fn every_built_in_question_runs_through_psql() {
     let service = Service::start().await;
     for question in QUESTIONS {
         let needed = question.parameters.iter().filter(|parameter| parameter.is_needed);
@@ -327,7 +329,7 @@ async fn ready_questions_are_answered_as_postgresql_would() {
 /// Edges can detect that the lake has lost their records. No other node knows of the records that
 /// the lake writes itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_takes_the_last_questions_away_leaves_a_gap() {
+async fn rolling_back_the_lakes_own_query_records_leaves_a_gap_record() {
     let service = Service::start().await;
     service.psql_ok(&["SELECT count(*) FROM access WHERE actor_user = 'user:secret'"]).await;
     let tables = service.dir.path().join("tables");
@@ -339,11 +341,11 @@ async fn who_takes_the_last_questions_away_leaves_a_gap() {
     };
     copied(&tables, &before);
     service.psql_ok(&["SELECT count(*) FROM access WHERE actor_user = 'user:erin'"]).await;
-    let service = service.restarted(|| ()).await;
+    let service = service.restart(|| ()).await;
     let gaps = "SELECT count(*) FROM records WHERE kind = 'gap'";
     assert_eq!(service.psql_ok(&[gaps]).await.trim(), "0", "control: nothing is missing");
     let service = service
-        .restarted(|| {
+        .restart(|| {
             std::fs::remove_dir_all(&tables).expect("removed");
             copied(&before, &tables);
         })

@@ -251,7 +251,7 @@ pub async fn fill(lake: &Lake) {
 }
 
 /// Returns the name, SQL and complete expected result of each built-in question.
-pub fn known() -> [(&'static str, String, &'static [&'static str]); 25] {
+pub fn expected_answers() -> [(&'static str, String, &'static [&'static str]); 25] {
     ANSWERS.map(|(name, values, expected)| {
         let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
         pairs.extend(values.iter().map(|value| value.split_once('=').expect("a pair")));
@@ -379,14 +379,14 @@ const ANSWERS: [(&str, &[&str], &[&str]); 25] = [
 ];
 
 #[tokio::test]
-async fn every_question_has_its_answer() {
+async fn every_built_in_question_returns_its_expected_rows() {
     let (_files, lake) = lake().await;
     assert_eq!(
         ANSWERS.map(|(name, ..)| name).to_vec(),
         QUESTIONS.iter().map(|q| q.name).collect::<Vec<_>>()
     );
     let mut wrong = Vec::new();
-    for (name, sql, expected) in known() {
+    for (name, sql, expected) in expected_answers() {
         let found = query(&lake, &sql).await;
         if found != expected {
             wrong.push(format!("{name}: {found:#?}"));
@@ -397,7 +397,7 @@ async fn every_question_has_its_answer() {
 
 /// Returns changes committed before an error, and reads that were interrupted or used a cursor,
 /// along with negative controls.
-fn hidden() -> Vec<Ran> {
+fn hidden_activity() -> Vec<Ran> {
     use StatementKind::{Cursor, Delete, Transaction, Update};
     let ssn = ("customers", "ssn", false);
     let orders = ("orders", "total", false);
@@ -462,7 +462,7 @@ fn hidden() -> Vec<Ran> {
 
 /// Returns reads disguised by a driver's cursor, or by a harmless statement earlier in the same
 /// query string or session.
-fn disguised() -> Vec<Ran> {
+fn disguised_reads() -> Vec<Ran> {
     let ssn = Ran { uses: ("customers", "ssn", false), ..RAN };
     let part = Ran { who: "user:kim", text: "SELECT ssn", rows: 600, tag: "", ..ssn };
     vec![
@@ -480,7 +480,7 @@ fn disguised() -> Vec<Ran> {
     ]
 }
 
-async fn lake_of(all: &[Ran]) -> (Files, Lake) {
+async fn lake_with(all: &[Ran]) -> (Files, Lake) {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
     let bodies = all.iter().enumerate().flat_map(|(n, ran)| statement(n, ran));
@@ -496,8 +496,8 @@ async fn ask(lake: &Lake, name: &str, more: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_an_error_or_a_cursor_hides_is_found() {
-    let (_files, lake) = lake_of(&[disguised(), hidden()].concat()).await;
+async fn questions_find_changes_and_reads_hidden_by_errors_or_cursors() {
+    let (_files, lake) = lake_with(&[disguised_reads(), hidden_activity()].concat()).await;
     let texts = |rows: Vec<String>| -> Vec<String> {
         let mut texts: Vec<String> =
             rows.iter().filter_map(|row| row.rsplit('|').next()).map(str::to_owned).collect();
@@ -518,9 +518,9 @@ async fn what_an_error_or_a_cursor_hides_is_found() {
 }
 
 #[tokio::test]
-async fn a_deletion_has_its_own_count_or_none() {
+async fn deletions_question_omits_the_row_count_of_an_enclosing_select() {
     use StatementKind::{Delete, Merge, Prepare, Select};
-    let (_files, lake) = lake_of(&[
+    let (_files, lake) = lake_with(&[
         Ran { kind: Delete, text: "DELETE", rows: 40, ..RAN },
         Ran { kind: Select, also: &[Delete], text: "WITH d AS (DELETE) SELECT", rows: 1, ..RAN },
         Ran { kind: Merge, text: "MERGE THEN DELETE", rows: 7, ..RAN },
@@ -541,7 +541,7 @@ async fn a_deletion_has_its_own_count_or_none() {
 }
 
 #[tokio::test]
-async fn what_happened_beside_the_databases_counts() {
+async fn dormant_and_gaps_questions_count_control_events_and_agent_sessions() {
     let (_files, lake) = lake().await;
     let mut control = Source::new("control-plane:2");
     let mut idle_after = async |seq, kind, payload| {

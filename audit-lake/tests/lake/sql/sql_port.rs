@@ -10,23 +10,23 @@ use writ_audit_lake::{SqlHost, SqlProgram};
 use writ_lake_pg_server::sql_process;
 
 use crate::service::{Service, batch, ship};
-use crate::sql::cancellation::code;
+use crate::sql::cancellation::sqlstate;
 use crate::support::source::Source;
 
 /// Starts a lake that serves SQL in a separate process.
-pub async fn with_process() -> Service {
-    Service::start_with(own_process()).await
+pub async fn with_sql_process() -> Service {
+    Service::start_with(subprocess_host()).await
 }
 
 /// Returns a `SqlHost` that runs this test binary again as the SQL process.
-pub fn own_process() -> SqlHost {
+pub fn subprocess_host() -> SqlHost {
     let program = std::env::current_exe().expect("this program");
     let test = "sql::sql_port::the_process_for_sql".to_owned();
     let arguments = vec!["--exact".to_owned(), "--nocapture".to_owned(), test];
     SqlHost::Process(SqlProgram { program, arguments })
 }
 
-/// The entry point of the SQL process that [`with_process`] starts. Does nothing in a normal test
+/// The entry point of the SQL process that [`with_sql_process`] starts. Does nothing in a normal test
 /// run.
 #[test]
 fn the_process_for_sql() {
@@ -45,7 +45,7 @@ fn the_process_for_sql() {
 }
 
 /// Finds the SQL process of the lake in `dir` by its spill directory.
-pub fn process_of(dir: &Path, spill: &str) -> Option<i32> {
+pub fn find_sql_pid(dir: &Path, spill: &str) -> Option<i32> {
     let spill = format!("TMPDIR={}\0", dir.join(spill).display());
     let ours = |pid: &i32| {
         let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
@@ -55,20 +55,22 @@ pub fn process_of(dir: &Path, spill: &str) -> Option<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(ours)
 }
 
-fn sum(terms: usize) -> String {
+fn long_sum_sql(terms: usize) -> String {
     format!("SELECT 1{}", "+1".repeat(terms - 1))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_statement_ends_the_lake() {
-    let service = with_process().await;
+async fn oversized_statements_are_refused_without_crashing_the_lake() {
+    let service = with_sql_process().await;
     let people = vec!["actor_user = 'user:dana'"; 300].join(" OR ");
     let generated = format!("SELECT count(*) FROM statements WHERE {people}");
     assert_eq!(service.psql_ok(&[&generated]).await.trim(), "0", "what tools write");
     let token = service.authority.token("user:erin", 60);
-    let driver = service.driver("erin", &token).await.expect("connected");
+    let driver = service.connect("erin", &token).await.expect("connected");
     // A sum of 3,000 terms ended it once.
-    for text in [sum(3_000), sum(100_000), format!("SELECT '{}'", "x".repeat(2_000_000))] {
+    for text in
+        [long_sum_sql(3_000), long_sum_sql(100_000), format!("SELECT '{}'", "x".repeat(2_000_000))]
+    {
         for refused in [driver.simple_query(&text).await.err(), driver.prepare(&text).await.err()] {
             let refused = refused.expect("too large");
             let code = refused.as_db_error().map(|error| error.code().code().to_owned());
@@ -91,15 +93,15 @@ async fn no_statement_ends_the_lake() {
     driver.simple_query(&each).await.expect("a few rows at once");
     for setting in ["memory_limit = '100G'", "temp_directory = '/tmp'"] {
         let changed = driver.simple_query(&format!("SET datafusion.runtime.{setting}")).await;
-        assert_eq!(code(&changed.expect_err("the limits are for all")), Some("42501"));
+        assert_eq!(sqlstate(&changed.expect_err("the limits are for all")), Some("42501"));
     }
     driver.simple_query("SET extra_float_digits = 3").await.expect("what drivers do");
     driver.simple_query("SELECT 1").await.expect("the same session goes on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_process_for_sql_may_die() {
-    let service = with_process().await;
+async fn killed_sql_process_is_restarted_while_ingest_continues() {
+    let service = with_sql_process().await;
     let mut client = service.edge("edge-1").await;
     let mut edge = Source::new("edge-1");
     let count = ["SELECT count(*) FROM records WHERE source = 'edge-1'"];
@@ -110,8 +112,8 @@ async fn the_process_for_sql_may_die() {
         assert_eq!((acks.last(), error.is_none()), (Some(&(round * 4)), true));
         // Acknowledged is found at once, also by another process.
         assert_eq!(service.psql_ok(&count).await.trim(), (round * 4).to_string());
-        let driver = service.driver("erin", &token).await.expect("connected");
-        let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
+        let driver = service.connect("erin", &token).await.expect("connected");
+        let pid = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");
         let pid = rustix::process::Pid::from_raw(pid).expect("an id");
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("killed");
         driver.simple_query("SELECT 1").await.expect_err("that session is gone");
@@ -120,11 +122,11 @@ async fn the_process_for_sql_may_die() {
     assert_eq!(service.psql_ok(&count).await.trim(), "8");
     let dir = service.dir.path().to_owned();
     service.running.shutdown().await.expect("stopped");
-    assert_eq!(process_of(&dir, "sql-spill"), None);
+    assert_eq!(find_sql_pid(&dir, "sql-spill"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silence_costs_nothing_and_keeps_nobody_out() {
+async fn silent_connections_use_little_memory_and_do_not_block_logins() {
     let service = Service::start().await;
     assert_eq!(service.psql_ok(&["SELECT 1"]).await.trim(), "1");
     let before = resident_bytes();
@@ -146,7 +148,7 @@ fn resident_bytes() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn others_on_the_machine_cannot_look_in() {
+async fn data_directory_gets_mode_0700_at_every_start() {
     let service = Service::start().await;
     let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
     let dir = service.dir.path().to_owned();

@@ -5,20 +5,20 @@ use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
 use crate::support::files::{Files, append, query};
-use crate::support::source::{Source, closed, event, intent, opened, outcome};
+use crate::support::source::{Source, event, intent, outcome, session_closed, session_opened};
 
 async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");
-    let framed = edge.all([
-        opened(),
+    let framed = edge.records([
+        session_opened(),
         intent("st-1", "SELECT * FROM customers", DecisionKind::Mask),
         outcome("st-1", None),
         intent("st-2", "DROP TABLE customers", DecisionKind::Deny),
         outcome("st-2", Some("42501")),
         intent("st-3", "SELECT pg_sleep(60)", DecisionKind::Allow),
-        closed(),
+        session_closed(),
     ]);
     append(&lake, "edge-1", framed).await.expect("appended");
     let request = r#"{"type":"approval_requested","id":"apr-1","request":{"principal":"user:dana",
@@ -28,7 +28,7 @@ async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
         "vote":{"approver":"user:lee","approve":true,"reason":"ticket 7"}}"#;
     let granted = r#"{"type":"approval_granted","id":"apr-1","usable_until":0}"#;
     let mut control = Source::new("control-plane:1");
-    let framed = control.all([
+    let framed = control.records([
         event(1, "principal_added", r#"{"type":"principal_added"}"#),
         event(2, "approval_requested", request),
         event(3, "approval_voted", vote),
@@ -57,7 +57,7 @@ async fn statements_are_one_row_each_with_their_outcome() {
 }
 
 #[tokio::test]
-async fn who_read_a_column() {
+async fn access_view_shows_who_read_a_column() {
     let (_files, lake) = lake().await;
     let sql = "SELECT DISTINCT a.actor_user, a.operation, a.tag, a.masked, s.client_address \
                FROM access a JOIN statements s ON s.statement_id = a.statement_id \
@@ -68,7 +68,7 @@ async fn who_read_a_column() {
 }
 
 #[tokio::test]
-async fn sessions_decisions_and_the_activity_view() {
+async fn sessions_decisions_and_ocsf_views_return_the_expected_rows() {
     let (_files, lake) = lake().await;
     let sql =
         "SELECT session_id, actor_user, authentication, tls, end_reason, statements FROM sessions";
@@ -88,7 +88,7 @@ async fn sessions_decisions_and_the_activity_view() {
 }
 
 #[tokio::test]
-async fn what_policy_was_asked_is_there_for_each_decision() {
+async fn statements_link_to_their_deduplicated_policy_facts() {
     let files = Files::new();
     let lake = files.open().await;
     let found = StatementFacts {
@@ -113,7 +113,7 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
         other => other,
     };
     let before = intent("st-0", "SELECT 1", DecisionKind::Allow);
-    let framed = Source::new("edge-1").all([
+    let framed = Source::new("edge-1").records([
         before,
         RecordBody::Facts(facts.clone()),
         asked("st-1"),
@@ -127,7 +127,7 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
     let expected = r#"{"kinds":["delete"],"statements":1,"reads":[],"writes":[],"functions":[],"opaque":[],"extent":"filtered","along":0,"uncounted_changes":false,"session":[],"defines":[],"defined_kinds":[],"defined_schemas":[]}"#;
     assert_eq!(query(&lake, "SELECT content FROM facts").await, [expected]);
     lake.close().await.expect("closed");
-    let report = writ_audit_lake::verify::verify(&files.lake(), &[files.public()]);
+    let report = writ_audit_lake::verify::verify(&files.lake(), &[files.public_key()]);
     assert!(report.expect("verified").is_intact());
 }
 
@@ -148,7 +148,7 @@ async fn approvals_come_from_control_events() {
 }
 
 #[tokio::test]
-async fn an_empty_lake_answers_every_table() {
+async fn every_table_of_an_empty_lake_returns_no_rows() {
     let files = Files::new();
     let lake = files.open().await;
     for table in [

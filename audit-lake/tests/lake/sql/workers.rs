@@ -17,10 +17,10 @@ use writ_node::NodeConfig;
 use writ_proto::v1;
 
 use crate::service::{Service, channel_to, config};
-use crate::sql::cancellation::{IN_TIME, erin};
-use crate::sql::sql_port::own_process;
-use crate::storage::retention::{Clocks, open, until};
-use crate::support::files::{Files, append, clock, files_of, parquet_files};
+use crate::sql::cancellation::{IN_TIME, as_erin};
+use crate::sql::sql_port::subprocess_host;
+use crate::storage::retention::{Clocks, open, wait_until};
+use crate::support::files::{Files, append, clock, list_files, parquet_files};
 use crate::support::node::{Authority, Certified};
 use crate::support::source::{Source, intent, outcome};
 
@@ -37,7 +37,7 @@ impl Worker {
         own: Certified,
         (data_dir, tables): (PathBuf, &Path),
     ) -> Self {
-        authority.settle(&data_dir, own);
+        authority.init_data_dir(&data_dir, own);
         let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
             config(data_dir.clone());
         let (kind, environment, join_token) = (v1::NodeKind::Lake, None, None);
@@ -78,21 +78,21 @@ struct Cluster {
     mounted: Files,
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-r").arg(from.join(".")).arg(to).status();
     assert!(copied.expect("cp").success());
 }
 
 /// Returns a lake with the records of the question tests and a few thousand more, all derived,
 /// followed by a few underived records.
-pub async fn records() -> Files {
+pub async fn derived_lake() -> Files {
     let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
     let lake = open(&files, &clocks, None).await;
     crate::sql::questions::fill(&lake).await;
     for day in 1..=3 {
         append(&lake, "edge-9", edge.statements(700)).await.expect("appended");
-        clocks.on(10 * day);
-        until("derived", async || lake.status().underived_records == 0).await;
+        clocks.go_to_day(10 * day);
+        wait_until("derived", async || lake.status().underived_records == 0).await;
     }
     append(&lake, "edge-9", edge.statements(10)).await.expect("appended");
     lake.close().await.expect("closed");
@@ -102,13 +102,13 @@ pub async fn records() -> Files {
 impl Cluster {
     /// Starts the cluster with `enrolled` of its workers enrolled.
     async fn start(enrolled: usize, sql: SqlHost) -> Self {
-        Self::over(records().await, enrolled, sql).await
+        Self::start_with_files(derived_lake().await, enrolled, sql).await
     }
 
-    async fn over(mounted: Files, enrolled: usize, sql: SqlHost) -> Self {
+    async fn start_with_files(mounted: Files, enrolled: usize, sql: SqlHost) -> Self {
         let mut authority = Authority::new();
         let (dir, other) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
-        [&dir, &other].iter().for_each(|to| copy(mounted.dir.path(), to.path()));
+        [&dir, &other].iter().for_each(|to| copy_directory(mounted.dir.path(), to.path()));
         let names = ["lake-1", "worker-1", "worker-2", "worker-3"];
         let all = names.map(|name| authority.certify(&[&format!("writ://lake/{name}")]));
         names
@@ -121,7 +121,7 @@ impl Cluster {
             let places = (dir.path().join(name), &*mounted.lake());
             workers.push(Worker::start(&authority, own, places).await);
         }
-        authority.settle(dir.path(), all[0].clone());
+        authority.init_data_dir(dir.path(), all[0].clone());
         let addresses = workers.iter().map(|worker| worker.address.clone()).collect();
         let config = LakeConfig {
             workers: WorkerPoolConfig { addresses, share_bytes: 1 },
@@ -136,14 +136,14 @@ impl Cluster {
 
     /// Deletes the lake's own derived files, so that any result from those tables must come from
     /// the workers.
-    fn blind(&self) {
-        for file in files_of(&self.spread.dir.path().join("tables/derived"), "parquet") {
+    fn delete_local_derived(&self) {
+        for file in list_files(&self.spread.dir.path().join("tables/derived"), "parquet") {
             std::fs::remove_file(file).expect("removed");
         }
     }
 
     /// Updates the workers' copy with the lake's new records, as a shared mount would.
-    fn mount(&self) {
+    fn sync_worker_files(&self) {
         let records = self.mounted.lake().join("records");
         assert!(!parquet_files(&self.mounted.lake()).is_empty());
         std::fs::remove_dir_all(&records).expect("removed");
@@ -151,9 +151,9 @@ impl Cluster {
         std::os::unix::fs::symlink(own, records).expect("linked");
     }
 
-    async fn answers_alike(&self, who: &str, sql: &str) -> Vec<String> {
+    async fn assert_same_rows(&self, who: &str, sql: &str) -> Vec<String> {
         let (spread, alone) =
-            tokio::join!(self.spread.answer(who, sql), self.alone.answer(who, sql));
+            tokio::join!(self.spread.query_as(who, sql), self.alone.query_as(who, sql));
         let sorted = |answer: Result<Vec<String>, String>| {
             let mut rows = answer.unwrap_or_else(|error| panic!("{sql}: {error}"));
             if !sql.contains("ORDER BY seq DESC") {
@@ -170,12 +170,12 @@ impl Cluster {
 const BY_PERSON: &str = "SELECT actor_user, count(*), sum(\"rows\") FROM statements GROUP BY 1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_workers_give_the_answers_of_one_lake() {
+async fn three_workers_return_the_same_results_as_a_single_lake() {
     let cluster = Cluster::start(3, SqlHost::InProcess).await;
-    cluster.mount();
-    cluster.blind();
-    for (name, sql, _) in crate::sql::questions::known() {
-        assert!(!cluster.answers_alike("user:erin", &sql).await.is_empty(), "{name}");
+    cluster.sync_worker_files();
+    cluster.delete_local_derived();
+    for (name, sql, _) in crate::sql::questions::expected_answers() {
+        assert!(!cluster.assert_same_rows("user:erin", &sql).await.is_empty(), "{name}");
     }
     for sql in [
         BY_PERSON,
@@ -186,47 +186,52 @@ async fn three_workers_give_the_answers_of_one_lake() {
         "SELECT bind_values ->> 0, max(rank) FROM (SELECT *, rank() OVER (PARTITION BY actor_user ORDER BY seq) AS rank FROM statements) s GROUP BY 1",
         "SET TIME ZONE 'Asia/Tokyo'; SELECT to_char(\"time\", 'YYYY-MM-DD HH24'), date_trunc('day', \"time\"), count(*) FROM access GROUP BY 1, 2",
     ] {
-        assert!(!cluster.answers_alike("user:erin", sql).await.is_empty(), "{sql}");
+        assert!(!cluster.assert_same_rows("user:erin", sql).await.is_empty(), "{sql}");
     }
-    assert!(!cluster.answers_alike("user:paula", BY_PERSON).await.is_empty(), "of one environment");
+    assert!(
+        !cluster.assert_same_rows("user:paula", BY_PERSON).await.is_empty(),
+        "of one environment"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_statement_has_the_same_limits_and_errors_there() {
-    let cluster = Cluster::start(3, own_process()).await;
+async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
+    let cluster = Cluster::start(3, subprocess_host()).await;
     // Also where workers do not find its newest files.
-    cluster.answers_alike("user:erin", BY_PERSON).await;
-    cluster.mount();
+    cluster.assert_same_rows("user:erin", BY_PERSON).await;
+    cluster.sync_worker_files();
     for sql in [
         "SELECT sum(length(repeat(statement_text, 100000000))) FROM statements",
         "SELECT sum(seq / (seq - seq)) FROM statements",
         "SELECT count(*) FROM sessions WHERE actor_user = (SELECT actor_user FROM statements)",
     ] {
         let state = async |lake: &Service| {
-            lake.answer("user:erin", sql).await.expect_err(sql)[..5].to_owned()
+            lake.query_as("user:erin", sql).await.expect_err(sql)[..5].to_owned()
         };
         assert_eq!(state(&cluster.spread).await, state(&cluster.alone).await, "{sql}");
     }
     // What workers do not have the lake answers itself.
-    cluster.answers_alike("user:erin", "SELECT count(*) FROM pg_catalog.pg_class, sessions").await;
-    cluster.blind();
-    cluster.answers_alike("user:erin", BY_PERSON).await;
-    cluster.spread.answer("user:dana", BY_PERSON).await.expect_err("workers are for auditors");
+    cluster
+        .assert_same_rows("user:erin", "SELECT count(*) FROM pg_catalog.pg_class, sessions")
+        .await;
+    cluster.delete_local_derived();
+    cluster.assert_same_rows("user:erin", BY_PERSON).await;
+    cluster.spread.query_as("user:dana", BY_PERSON).await.expect_err("workers are for auditors");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_work_of_a_lost_worker_is_done_by_the_others() {
+async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
     let mut cluster = Cluster::start(3, SqlHost::InProcess).await;
-    cluster.mount();
-    let all = cluster.answers_alike("user:erin", BY_PERSON).await;
-    cluster.blind();
+    cluster.sync_worker_files();
+    let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;
+    cluster.delete_local_derived();
     drop(cluster.workers.pop());
-    assert_eq!(cluster.answers_alike("user:erin", BY_PERSON).await, all);
+    assert_eq!(cluster.assert_same_rows("user:erin", BY_PERSON).await, all);
 
     // More than all buffers on the way hold.
     let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
     let token = cluster.spread.authority.token("user:erin", 60);
-    let client = cluster.spread.driver("erin", &token).await.expect("connected");
+    let client = cluster.spread.connect("erin", &token).await.expect("connected");
     let mut rows = Box::pin(client.simple_query_raw(long).await.expect("begun"));
     assert_eq!(rows.by_ref().take(10).try_collect::<Vec<_>>().await.expect("the first").len(), 10);
     cluster.workers.clear();
@@ -234,20 +239,20 @@ async fn the_work_of_a_lost_worker_is_done_by_the_others() {
     let said = error.as_db_error().expect("an error of the lake").message();
     assert!(said.contains("worker 127.0.0.1:") && said.contains("was lost"), "{said}");
 
-    cluster.spread.answer("user:erin", BY_PERSON).await.expect_err("the control: it is blind");
-    copy(
+    cluster.spread.query_as("user:erin", BY_PERSON).await.expect_err("the control: it is blind");
+    copy_directory(
         &cluster.mounted.lake().join("derived"),
         &cluster.spread.dir.path().join("tables/derived"),
     );
-    assert_eq!(cluster.answers_alike("user:erin", BY_PERSON).await, all, "the lake alone");
+    assert_eq!(cluster.assert_same_rows("user:erin", BY_PERSON).await, all, "the lake alone");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_rows_that_nobody_takes_hold_up_no_other_question() {
+async fn alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
-    cluster.mount();
-    cluster.blind();
-    let client = erin(&cluster.spread).await;
+    cluster.sync_worker_files();
+    cluster.delete_local_derived();
+    let client = as_erin(&cluster.spread).await;
     let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
     client
         .batch_execute(&format!("BEGIN; DECLARE c CURSOR FOR {long}; FETCH c"))
@@ -255,14 +260,15 @@ async fn alone_rows_that_nobody_takes_hold_up_no_other_question() {
         .expect("begun");
     // The workers send on meanwhile, until there is no room.
     for _ in 0..10 {
-        let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:root", BY_PERSON));
+        let answered =
+            tokio::time::timeout(IN_TIME, cluster.assert_same_rows("user:root", BY_PERSON));
         assert!(!answered.await.expect("it has a way of its own").is_empty());
     }
     client.batch_execute("MOVE 20000 c").await.expect("and that one goes on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_merge_gets_the_rows_that_it_waits_for() {
+async fn distributed_sort_merge_does_not_deadlock_on_full_buffers() {
     let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
     let lake = open(&files, &clocks, None).await;
     // It does not get smaller on the way. Each file has rows of its own time, so all but one wait with more than a buffer holds.
@@ -271,25 +277,25 @@ async fn a_merge_gets_the_rows_that_it_waits_for() {
         let ran = (0..30).map(|n| format!("s-{day}-{n}")).flat_map(|id| {
             [intent(&id, &format!("{id}{noise}"), DecisionKind::Allow), outcome(&id, None)]
         });
-        append(&lake, "edge-9", edge.all(ran)).await.expect("appended");
-        clocks.on(10 * day);
-        until("derived", async || lake.status().underived_records == 0).await;
+        append(&lake, "edge-9", edge.records(ran)).await.expect("appended");
+        clocks.go_to_day(10 * day);
+        wait_until("derived", async || lake.status().underived_records == 0).await;
     }
     lake.close().await.expect("closed");
-    let cluster = Cluster::over(files, 2, SqlHost::InProcess).await;
-    cluster.mount();
-    cluster.blind();
+    let cluster = Cluster::start_with_files(files, 2, SqlHost::InProcess).await;
+    cluster.sync_worker_files();
+    cluster.delete_local_derived();
     let sorted = "SELECT seq, statement_text FROM statements ORDER BY seq DESC";
-    let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:erin", sorted));
+    let answered = tokio::time::timeout(IN_TIME, cluster.assert_same_rows("user:erin", sorted));
     assert_eq!(answered.await.expect("nobody waits for ever").len(), 120);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_is_enrolled_gives_work_or_gets_it() {
+async fn only_enrolled_lakes_and_workers_exchange_work() {
     let cluster = Cluster::start(0, SqlHost::InProcess).await;
-    cluster.mount();
-    cluster.blind();
-    cluster.spread.answer("user:erin", BY_PERSON).await.expect_err("none of them is asked");
+    cluster.sync_worker_files();
+    cluster.delete_local_derived();
+    cluster.spread.query_as("user:erin", BY_PERSON).await.expect_err("none of them is asked");
 
     let mut authority = Authority::new();
     let [own, lake, edge, same_name, unknown, node] =

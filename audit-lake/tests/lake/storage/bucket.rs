@@ -14,7 +14,7 @@ use writ_lake_store::bucket::{Bucket, fetch};
 
 use crate::storage::erasure;
 use crate::support::faulty_bucket::{Fault, Unreliable};
-use crate::support::files::{Files, QUICK, append, clock, count, filled, parquet_files};
+use crate::support::files::{Files, QUICK, append, clock, count, filled_lake, parquet_files};
 use crate::support::source::Source;
 
 /// Intervals with which the lake writes a checkpoint only when it is closed.
@@ -38,33 +38,33 @@ impl Place {
         self.try_open(files, QUICK).await.expect("opened")
     }
 
-    async fn refusal(&self, files: &Files) -> String {
+    async fn open_error(&self, files: &Files) -> String {
         self.try_open(files, QUICK).await.expect_err("refused").to_string()
     }
 
     /// Verifies a fresh copy of the bucket's contents.
-    fn verified(&self, files: &Files) -> VerifyReport {
+    fn verify_copy(&self, files: &Files) -> VerifyReport {
         let copy = Files::new();
         let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
-        let mut report = verify(&copy.lake(), &[files.public()]).expect("verified");
+        let mut report = verify(&copy.lake(), &[files.public_key()]).expect("verified");
         report.findings.extend(unsigned);
         report
     }
 
-    fn has_sealed(&self, files: &Files, records: u64) {
-        let report = self.verified(files);
+    fn assert_sealed(&self, files: &Files, records: u64) {
+        let report = self.verify_copy(files);
         assert!(report.is_intact(), "{report}");
         assert_eq!((report.records, report.sealed), (records, records));
     }
 
-    async fn names(&self, part: &str) -> Vec<Path> {
+    async fn object_names(&self, part: &str) -> Vec<Path> {
         let names = self.0.list(None).map_ok(|object| object.location);
         let all: Vec<Path> = names.try_collect().await.expect("listed");
         all.into_iter().filter(|name| name.as_ref().contains(part)).collect()
     }
 }
 
-async fn sealed(lake: &Lake) {
+async fn wait_until_sealed(lake: &Lake) {
     while lake.status().unsealed_records > 0 {
         tokio::task::yield_now().await;
     }
@@ -74,12 +74,12 @@ async fn sealed(lake: &Lake) {
 fn another_machine(files: &Files) -> Files {
     let other = Files::new();
     std::fs::create_dir(other.dir.path().join("keys")).expect("made");
-    std::fs::copy(files.key(), other.key()).expect("copied");
+    std::fs::copy(files.key_path(), other.key_path()).expect("copied");
     other
 }
 
 #[tokio::test]
-async fn another_machine_goes_on_with_all_that_was_acknowledged() {
+async fn new_machine_recovers_all_acknowledged_records_from_the_bucket() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     let lake = place.open(&files).await;
     assert_eq!(append(&lake, "edge-1", edge.statements(3)).await, Ok(6));
@@ -92,19 +92,19 @@ async fn another_machine_goes_on_with_all_that_was_acknowledged() {
     assert_eq!(append(&lake, "edge-1", edge.statements(1)).await, Ok(8));
     assert_eq!(count(&lake).await, "8");
     lake.close().await.expect("closed");
-    place.has_sealed(&files, 8);
+    place.assert_sealed(&files, 8);
 
     let lake = place.open(&files).await;
     assert_eq!(count(&lake).await, "8", "the first one catches up");
 }
 
 #[tokio::test]
-async fn whatever_becomes_of_a_write_nothing_is_lost_or_there_twice() {
+async fn bucket_write_faults_neither_lose_nor_duplicate_records() {
     for part in ["records-", "_delta_log", "checkpoints"] {
         for fault in [Fault::Refused, Fault::AnswerLost, Fault::Twice, Fault::Late] {
             let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
             let lake = place.open(&files).await;
-            place.0.fail(Some((part, fault)));
+            place.0.set_fault(Some((part, fault)));
             let first = edge.statements(1);
             let answer = append(&lake, "edge-1", first.clone()).await;
             let is_told = fault != Fault::Refused && fault != Fault::Late;
@@ -113,43 +113,43 @@ async fn whatever_becomes_of_a_write_nothing_is_lost_or_there_twice() {
             while *place.0.faults.lock() == 0 {
                 tokio::task::yield_now().await;
             }
-            place.0.fail(None);
+            place.0.set_fault(None);
             // Others come first, so that what is tried next is not the same by chance.
             let others = append(&lake, "edge-2", Source::new("edge-2").statements(2)).await;
             assert_eq!(others, Ok(4), "{part} {fault:?}");
             let again = [first, edge.statements(1)].concat();
             assert_eq!(append(&lake, "edge-1", again).await, Ok(4), "{part} {fault:?}");
             lake.close().await.expect("closed");
-            place.has_sealed(&files, 8);
+            place.assert_sealed(&files, 8);
         }
     }
 }
 
 #[tokio::test]
-async fn of_two_lakes_on_one_bucket_the_slower_one_ends() {
+async fn lake_is_superseded_when_another_commits_to_its_bucket() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     let first = place.try_open(&files, SEALS_LAST).await.expect("opened");
     append(&first, "edge-1", edge.statements(1)).await.expect("appended");
     let (other, third) = (another_machine(&files), another_machine(&files));
     let idle = place.try_open(&third, SEALS_LAST).await.expect("opened");
     // It seals what it finds; the next one has nothing of that to do.
-    sealed(&idle).await;
+    wait_until_sealed(&idle).await;
     let second = place.open(&other).await;
     append(&second, "edge-1", edge.statements(1)).await.expect("appended");
 
     let late = append(&first, "edge-2", Source::new("edge-2").statements(1)).await;
     assert!(late.expect_err("too late").to_string().contains("another lake has written"));
-    assert!(matches!(first.superseded().await, StoreError::Superseded(_)));
+    assert!(matches!(first.wait_superseded().await, StoreError::Superseded(_)));
     for lake in [first, idle] {
         let ended = lake.close().await.expect_err("superseded");
         assert!(matches!(ended, LakeError::Store(StoreError::Superseded(_))), "{ended}");
     }
     second.close().await.expect("closed");
-    place.has_sealed(&files, 4);
+    place.assert_sealed(&files, 4);
 }
 
 #[tokio::test]
-async fn a_lake_that_slept_until_its_next_commit_was_removed_acknowledges_nothing() {
+async fn stale_lake_cannot_commit_a_version_already_pruned_from_the_bucket() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     let stale = place.try_open(&files, SEALS_LAST).await.expect("opened");
     assert_eq!(append(&stale, "edge-1", edge.statements(1)).await, Ok(2), "the control");
@@ -159,62 +159,63 @@ async fn a_lake_that_slept_until_its_next_commit_was_removed_acknowledges_nothin
     let late = append(&stale, "edge-1", edge.statements(1)).await;
     assert!(late.expect_err("too late").to_string().contains("another lake has written"));
     stale.close().await.expect_err("superseded");
-    assert!(place.names("checkpoints").await.is_empty(), "it seals nothing either");
+    assert!(place.object_names("checkpoints").await.is_empty(), "it seals nothing either");
 }
 
 #[tokio::test]
-async fn a_lake_on_a_disk_moves_into_an_empty_bucket_and_into_no_other() {
+async fn local_lake_migrates_to_an_empty_bucket_and_mismatches_are_refused() {
     let place = Place::default();
-    let files = filled(vec![("edge-1", Source::new("edge-1").statements(2))]).await;
+    let files = filled_lake(vec![("edge-1", Source::new("edge-1").statements(2))]).await;
     place.open(&files).await.close().await.expect("closed");
-    place.has_sealed(&files, 4);
+    place.assert_sealed(&files, 4);
 
-    assert!(place.refusal(&Files::new()).await.contains("another checkpoint key"));
+    assert!(place.open_error(&Files::new()).await.contains("another checkpoint key"));
     let forked = another_machine(&files);
     forked.open().await.close().await.expect("closed");
-    assert!(place.refusal(&forked).await.contains("move that directory away"));
-    place.has_sealed(&files, 4);
+    assert!(place.open_error(&forked).await.contains("move that directory away"));
+    place.assert_sealed(&files, 4);
 
     // Slips: the line is left out, or on a new machine the prefix is mistyped.
     let without = Lake::open(&files.config(QUICK), clock()).await.expect_err("it lies there");
     assert!(without.to_string().contains("no `bucket` is configured"), "{without}");
     let mistyped = Place::default();
-    assert!(mistyped.refusal(&another_machine(&files)).await.contains("name and prefix"));
-    assert!(mistyped.names("").await.is_empty());
+    assert!(mistyped.open_error(&another_machine(&files)).await.contains("name and prefix"));
+    assert!(mistyped.object_names("").await.is_empty());
 
     let careless = Place::default();
-    careless.0.fail(Some(("", Fault::Unconditional)));
-    assert!(careless.refusal(&files).await.contains("conditional writes"));
+    careless.0.set_fault(Some(("", Fault::Unconditional)));
+    assert!(careless.open_error(&files).await.contains("conditional writes"));
 }
 
 #[tokio::test]
-async fn what_is_changed_in_the_bucket_is_found() {
+async fn truncated_or_deleted_bucket_objects_fail_verification() {
     let place = Place::default();
     let mut edge = Source::new("edge-1");
-    let files = filled(vec![("edge-1", edge.statements(1)), ("edge-1", edge.statements(1))]).await;
+    let files =
+        filled_lake(vec![("edge-1", edge.statements(1)), ("edge-1", edge.statements(1))]).await;
     place.open(&files).await.close().await.expect("closed");
     for part in ["records-", "_delta_log/00000000000000000002", "checkpoints/00000000000000000001"]
     {
-        let name = place.names(part).await.remove(0);
+        let name = place.object_names(part).await.remove(0);
         let object = place.0.get(&name).await.expect("there");
         let as_it_was = PutOptions::from(object.attributes.clone());
         let bytes = object.bytes().await.expect("read");
         place.0.put(&name, bytes.slice(..bytes.len() / 2).into()).await.expect("cut");
-        assert!(!place.verified(&files).is_intact(), "{name}");
+        assert!(!place.verify_copy(&files).is_intact(), "{name}");
         place.0.delete(&name).await.expect("removed");
-        assert!(!place.verified(&files).is_intact(), "{name}");
+        assert!(!place.verify_copy(&files).is_intact(), "{name}");
         if part != "checkpoints/00000000000000000001" {
-            assert!(place.refusal(&another_machine(&files)).await.contains("writ audit verify"));
+            assert!(place.open_error(&another_machine(&files)).await.contains("writ audit verify"));
         }
         place.0.put_opts(&name, bytes.into(), as_it_was).await.expect("restored");
     }
-    place.has_sealed(&files, 4);
+    place.assert_sealed(&files, 4);
 }
 
 #[tokio::test]
-async fn who_can_write_to_the_bucket_has_the_lake_sign_nothing() {
+async fn forged_commit_in_the_bucket_is_reported_and_blocks_startup() {
     let place = Place::default();
-    let files = filled(vec![("edge-1", Source::new("edge-1").statements(1))]).await;
+    let files = filled_lake(vec![("edge-1", Source::new("edge-1").statements(1))]).await;
     place.open(&files).await.close().await.expect("closed");
     // A commit that goes on from the bucket's last one, made without the key.
     let forger = Files::new();
@@ -233,20 +234,20 @@ async fn who_can_write_to_the_bucket_has_the_lake_sign_nothing() {
             let put = place.0.put_opts(&name.into(), bytes.into(), attributes.clone().into()).await;
             put.expect("written");
         }
-        let VerifyReport { records, findings, .. } = place.verified(&files);
+        let VerifyReport { records, findings, .. } = place.verify_copy(&files);
         assert_eq!((records, findings), (4, vec![Finding::Unsigned { name: commit.into() }]));
         for machine in [&files, &another_machine(&files)] {
-            let refusal = place.refusal(machine).await;
+            let refusal = place.open_error(machine).await;
             assert!(refusal.contains(commit) && refusal.contains("signed"), "{refusal}");
         }
     }
     place.0.delete(&commit.into()).await.expect("removed");
     place.open(&files).await.close().await.expect("closed");
-    place.has_sealed(&files, 2);
+    place.assert_sealed(&files, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_lake_leaves_little_in_its_bucket_and_a_lost_disk_takes_nothing_out() {
+async fn bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
     const COMMITS: u64 = 760;
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     for commits in [COMMITS - 1, 1] {
@@ -257,27 +258,27 @@ async fn an_old_lake_leaves_little_in_its_bucket_and_a_lost_disk_takes_nothing_o
         lake.close().await.expect("closed");
     }
     for (part, most) in [("_delta_log", 520), ("records-", 60), ("checkpoints", 400)] {
-        let objects = place.names(part).await.len();
+        let objects = place.object_names(part).await.len();
         assert!(objects <= most, "{objects} of {part}");
     }
-    assert_eq!(place.names("_last_checkpoint").await.len(), 1);
-    place.has_sealed(&files, 2 * COMMITS);
+    assert_eq!(place.object_names("_last_checkpoint").await.len(), 1);
+    place.assert_sealed(&files, 2 * COMMITS);
 
     let other = another_machine(&files);
     let lake = place.open(&other).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    sealed(&lake).await;
+    wait_until_sealed(&lake).await;
     std::fs::rename(other.lake(), other.dir.path().join("lost")).expect("moved");
     let _whatever = lake.close().await;
-    place.has_sealed(&files, 2 * COMMITS + 2);
+    place.assert_sealed(&files, 2 * COMMITS + 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lake_that_runs_gives_no_false_alarm() {
+async fn verification_during_ingest_reports_no_false_findings() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     let lake = place.open(&files).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    sealed(&lake).await;
+    wait_until_sealed(&lake).await;
     std::thread::scope(|threads| {
         let writing = threads.spawn(|| {
             // Fewer than a snapshot is made of.
@@ -287,8 +288,8 @@ async fn a_lake_that_runs_gives_no_false_alarm() {
             }
         });
         while !writing.is_finished() {
-            let on_disk = verify(&files.lake(), &[files.public()]).expect("verified");
-            for report in [on_disk, place.verified(&files)] {
+            let on_disk = verify(&files.lake(), &[files.public_key()]).expect("verified");
+            for report in [on_disk, place.verify_copy(&files)] {
                 assert!(report.is_intact(), "{report}");
             }
         }
@@ -296,7 +297,7 @@ async fn a_lake_that_runs_gives_no_false_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erased_texts_leave_the_bucket() {
+async fn erasure_removes_the_text_from_the_bucket() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     edge.is_apart = true;
     let lake = place.open(&files).await;
@@ -306,11 +307,11 @@ async fn erased_texts_leave_the_bucket() {
         let copy = Files::new();
         fetch(&place.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
         std::fs::create_dir_all(copy.lake().join("derived")).expect("made");
-        erasure::with_secret(&copy.lake())
+        erasure::files_with_secret(&copy.lake())
     };
     assert_eq!(with_secret(), 1, "the control");
     let config = StorageConfig { bucket: Some(Arc::new(place.bucket())), ..files.config(QUICK) };
-    erasure::erase(&config, erasure::of_lee()).await.expect("erased");
-    assert_eq!((with_secret(), place.names("records-").await.len()), (0, 1));
-    place.has_sealed(&files, 5);
+    erasure::erase(&config, erasure::lee_filter()).await.expect("erased");
+    assert_eq!((with_secret(), place.object_names("records-").await.len()), (0, 1));
+    place.assert_sealed(&files, 5);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use writ_audit_lake::CommitIntervals;
 
-use crate::storage::retention::{Clocks, DAY_US, check, open, open_with, until};
+use crate::storage::retention::{Clocks, DAY_US, open, open_with, verify_lake, wait_until};
 use crate::support::files::{Files, append, count};
 use crate::support::source::Source;
 
@@ -15,56 +15,56 @@ const UNSEALED: CommitIntervals =
 const YEARS: i64 = 3 * 365;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_is_ahead_takes_no_record() {
+async fn clock_set_years_ahead_does_not_expire_records() {
     let (files, clocks) = (Files::new(), Clocks::default());
     let lake = open(&files, &clocks, None).await;
     let mut edge = Source::new("edge-1");
     append(&lake, "edge-1", edge.statements(4)).await.expect("appended");
-    clocks.on(2);
+    clocks.go_to_day(2);
     edge.later_us = 2 * DAY_US;
-    until("derived", async || lake.status().underived_records == 0).await;
-    clocks.set(YEARS);
+    wait_until("derived", async || lake.status().underived_records == 0).await;
+    clocks.set_wall_day(YEARS);
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
     // Also where the machine begins with such a clock, and nobody says what time it is.
     open(&files, &clocks, None).await.close().await.expect("closed");
-    clocks.set(2);
+    clocks.set_wall_day(2);
     let lake = open(&files, &clocks, None).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     assert_eq!(count(&lake).await, "12");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact() && report.retired.is_none(), "{report}");
     // The control: these years have passed.
-    clocks.on(YEARS);
+    clocks.go_to_day(YEARS);
     edge.later_us = YEARS * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    until("gone", async || count(&lake).await.parse::<u64>().expect("a number") <= 6).await;
+    wait_until("gone", async || count(&lake).await.parse::<u64>().expect("a number") <= 6).await;
     lake.close().await.expect("closed");
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_was_set_is_no_tampering() {
+async fn clock_jumps_are_not_reported_as_tampering() {
     let (files, clocks) = (Files::new(), Clocks::default());
-    clocks.set(YEARS);
+    clocks.set_wall_day(YEARS);
     let (lake, mut edge) = (open(&files, &clocks, None).await, Source::new("edge-1"));
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("sealed");
-    clocks.set(0);
+    clocks.set_wall_day(0);
     let lake = open_with(&files, &clocks, None, UNSEALED).await;
     // Ahead, and as machines begin that have no clock of their own.
     for days in [0, YEARS, 0, -10_000, 0] {
-        clocks.set(days);
+        clocks.set_wall_day(days);
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-        let report = check(&files);
+        let report = verify_lake(&files);
         assert!(report.is_intact(), "{days}: {report}");
     }
-    clocks.set(YEARS);
+    clocks.set_wall_day(YEARS);
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.abort().await;
-    clocks.set(0);
+    clocks.set_wall_day(0);
     open(&files, &clocks, None).await.close().await.expect("sealed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "{report}");
     assert_eq!(report.records, report.sealed);
 }

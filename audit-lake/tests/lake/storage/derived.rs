@@ -5,14 +5,14 @@ use std::time::Duration;
 use writ_audit::DecisionKind;
 use writ_audit_lake::verify;
 
-use crate::support::files::{Files, append, files_of, query};
+use crate::support::files::{Files, append, list_files, query};
 use crate::support::source::{Source, intent, outcome};
 
 /// A generous timeout for deriving the tables.
 const IN_TIME: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statements_are_stored_as_auditors_read_them() {
+async fn derived_tables_are_queryable_and_tampering_with_them_is_detected() {
     const MIB: usize = 1024 * 1024;
     let files = Files::new();
     let mut edge = Source::new("edge-1");
@@ -22,7 +22,7 @@ async fn statements_are_stored_as_auditors_read_them() {
             let (id, text) = (format!("st-{n}-{part}"), format!("SELECT '{}'", "x".repeat(MIB)));
             [intent(&id, &text, DecisionKind::Allow), outcome(&id, None)]
         };
-        append(&lake, "edge-1", edge.all((0..4).flat_map(statement))).await.expect("appended");
+        append(&lake, "edge-1", edge.records((0..4).flat_map(statement))).await.expect("appended");
     }
     let directory = files.lake().join("derived");
     let derived = async {
@@ -36,10 +36,10 @@ async fn statements_are_stored_as_auditors_read_them() {
     assert_eq!(query(&lake, sql).await, ["37|37|37"]);
     assert_eq!(query(&lake, "SELECT count(*) FROM access").await, ["74"]);
     lake.close().await.expect("closed");
-    let check = || verify::verify(&files.lake(), &[files.public()]).expect("verified");
+    let check = || verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
     let report = check();
     assert!(report.is_intact(), "{report}");
-    let path = files_of(&directory, "parquet").swap_remove(0);
+    let path = list_files(&directory, "parquet").swap_remove(0);
     let mut other = std::fs::read(&path).expect("read");
     let middle = other.len() / 2;
     other[middle] ^= 1;
@@ -50,7 +50,7 @@ async fn statements_are_stored_as_auditors_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_texts_are_worked_on_few_at_a_time() {
+async fn long_texts_are_processed_in_small_batches() {
     const MIB: usize = 1024 * 1024;
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
@@ -60,7 +60,7 @@ async fn long_texts_are_worked_on_few_at_a_time() {
             let (id, text) = (format!("long-{n}-{part}"), format!("{n}{part}{}", "x".repeat(MIB)));
             [intent(&id, &text, DecisionKind::Allow), outcome(&id, None)]
         };
-        append(&lake, "edge-1", edge.all((0..4).flat_map(statement))).await.expect("appended");
+        append(&lake, "edge-1", edge.records((0..4).flat_map(statement))).await.expect("appended");
     }
     lake.close().await.expect("closed");
     // What it knows of them is in its files.

@@ -11,13 +11,15 @@ use writ_audit_lake::verify::{Finding, verify};
 use writ_lake_store::erasure::ErasureFilter;
 use writ_model::Timestamp;
 
-use crate::storage::retention::{Clocks, DAY_US, check, open, until};
-use crate::support::files::{Files, NOW, QUICK, append, files_of, parquet_files, query, rows};
+use crate::storage::retention::{Clocks, DAY_US, open, verify_lake, wait_until};
+use crate::support::files::{
+    Files, NOW, QUICK, append, format_rows, list_files, parquet_files, query,
+};
 use crate::support::source::{Source, intent, outcome};
 
 pub const SECRET: &str = "hunter2";
 
-pub fn of_lee() -> ErasureFilter {
+pub fn lee_filter() -> ErasureFilter {
     ErasureFilter { principal: "user:lee".parse().ok(), ..ErasureFilter::default() }
 }
 
@@ -27,26 +29,27 @@ pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
     let mut lees = intent(id, &format!("SELECT '{SECRET}'"), DecisionKind::Allow);
     let RecordBody::Intent(intent) = &mut lees else { unreachable!() };
     intent.session.on_behalf_of = vec!["user:lee".parse().expect("an id")];
-    [edge.statements(1), edge.all([lees]), edge.statements(1)].concat()
+    [edge.statements(1), edge.records([lees]), edge.statements(1)].concat()
 }
 
 pub async fn erase(config: &StorageConfig, of: ErasureFilter) -> Result<ErasureCounts, String> {
-    let eraser = Eraser::find(config, (of, NOW), &|_, _| ()).await.map_err(|e| e.to_string())?;
-    let tally = eraser.tally();
+    let eraser =
+        Eraser::find_records(config, (of, NOW), &|_, _| ()).await.map_err(|e| e.to_string())?;
+    let tally = eraser.counts();
     let erased = tokio::task::block_in_place(|| eraser.erase("ticket 7", &|_, _| ()));
     erased.map(|()| tally).map_err(|error| error.to_string())
 }
 
 /// Returns the number of the lake's files that contain the secret, including unreferenced files.
-pub fn with_secret(lake: &Path) -> usize {
+pub fn files_with_secret(lake: &Path) -> usize {
     let has = |path: &&std::path::PathBuf| {
         let reader =
             ParquetRecordBatchReaderBuilder::try_new(std::fs::File::open(path).expect("open"));
         let batches: Result<Vec<_>, _> = reader.expect("Parquet").build().expect("read").collect();
-        let text = rows(&batches.expect("rows")).concat();
+        let text = format_rows(&batches.expect("rows")).concat();
         text.contains(SECRET) || text.contains(&hex::encode(SECRET))
     };
-    [parquet_files(lake), files_of(&lake.join("derived"), "parquet")]
+    [parquet_files(lake), list_files(&lake.join("derived"), "parquet")]
         .concat()
         .iter()
         .filter(has)
@@ -55,43 +58,47 @@ pub fn with_secret(lake: &Path) -> usize {
 
 /// Returns a stopped lake with three derived parts and some newer records. Lee's statements are in
 /// all but the first part.
-async fn used(clocks: &Clocks) -> (Files, Source) {
+async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     edge.is_apart = true;
     let lake = open(&files, clocks, None).await;
     for part in 0..3 {
         let framed = match part {
-            0 => edge.all([intent("long", "SELECT pg_sleep(9)", DecisionKind::Allow)]),
+            0 => edge.records([intent("long", "SELECT pg_sleep(9)", DecisionKind::Allow)]),
             _ => statements(&mut edge, &format!("lee-{part}")),
         };
         append(&lake, "edge-1", framed).await.expect("appended");
-        clocks.on(10 * (part + 1));
+        clocks.go_to_day(10 * (part + 1));
         edge.later_us = 10 * (part + 1) * DAY_US;
-        until("derived", async || lake.status().underived_records == 0).await;
+        wait_until("derived", async || lake.status().underived_records == 0).await;
     }
-    let framed = [edge.all([outcome("lee-1", None)]), statements(&mut edge, "lee-3")].concat();
+    let framed = [edge.records([outcome("lee-1", None)]), statements(&mut edge, "lee-3")].concat();
     append(&lake, "edge-1", framed).await.expect("appended");
     lake.close().await.expect("closed");
     (files, edge)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erased_texts_are_nowhere_and_every_proof_holds() {
+async fn erasure_removes_the_text_from_all_files_and_the_lake_still_verifies() {
     let clocks = Clocks::default();
-    let (files, mut edge) = used(&clocks).await;
-    let (before, parts) = (check(&files), files_of(&files.lake().join("derived"), "parquet"));
-    assert!(with_secret(&files.lake()) > 3, "the control: in records and in what was derived");
-    let tally = erase(&files.config(QUICK), of_lee()).await;
+    let (files, mut edge) = lake_with_secrets(&clocks).await;
+    let (before, parts) =
+        (verify_lake(&files), list_files(&files.lake().join("derived"), "parquet"));
+    assert!(
+        files_with_secret(&files.lake()) > 3,
+        "the control: in records and in what was derived"
+    );
+    let tally = erase(&files.config(QUICK), lee_filter()).await;
     assert_eq!(tally, Ok(ErasureCounts { erasable: 3, ..ErasureCounts::default() }));
-    assert_eq!(with_secret(&files.lake()), 0);
+    assert_eq!(files_with_secret(&files.lake()), 0);
     assert!(parts.iter().any(|file| file.exists()), "what came before is not derived again");
-    let after = check(&files);
+    let after = verify_lake(&files);
     assert!(after.is_intact(), "{after}");
     assert_eq!((after.records, after.sealed), (before.records, before.sealed));
     let order = "texts and values of user:lee, for: ticket 7";
     assert_eq!(after.erased, [order]);
     assert_eq!(
-        erase(&files.config(QUICK), of_lee()).await,
+        erase(&files.config(QUICK), lee_filter()).await,
         Ok(ErasureCounts::default()),
         "once more"
     );
@@ -103,8 +110,8 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     }
     append(&lake, "edge-1", statements(&mut edge, "lee-4")).await.expect("appended");
-    clocks.on(50);
-    until("derived", async || lake.status().underived_records == 0).await;
+    clocks.go_to_day(50);
+    wait_until("derived", async || lake.status().underived_records == 0).await;
     let sql = "SELECT statement_id, statement_text, bind_values, \"rows\" FROM statements WHERE statement_id LIKE 'l%' ORDER BY 1";
     let expected = [
         "lee-1|(redacted)|(2 redacted)|3",
@@ -116,25 +123,25 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     assert_eq!(query(&lake, sql).await, expected);
     lake.close().await.expect("closed");
     assert!(!files.lake().join(format!("records/_delta_log/{:020}.json", 5)).exists());
-    let later = check(&files);
+    let later = verify_lake(&files);
     assert!(later.is_intact() && later.erased == [order], "{later}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
-    let (files, _) = used(&Clocks::default()).await;
-    let one = ErasureFilter { statement: "lee-2".parse().ok(), ..of_lee() };
+async fn edited_erasure_order_fails_verification() {
+    let (files, _) = lake_with_secrets(&Clocks::default()).await;
+    let one = ErasureFilter { statement: "lee-2".parse().ok(), ..lee_filter() };
     assert_eq!(erase(&files.config(QUICK), one).await.expect("erased").erasable, 1);
-    assert!(check(&files).is_intact() && with_secret(&files.lake()) > 0, "the control");
+    assert!(verify_lake(&files).is_intact() && files_with_secret(&files.lake()) > 0, "the control");
     let commit =
-        files_of(&files.lake().join("records/_delta_log"), "json").pop().expect("the last");
+        list_files(&files.lake().join("records/_delta_log"), "json").pop().expect("the last");
     let text = std::fs::read_to_string(&commit).expect("read");
     for (old, new) in
         [("\"lee-2\"", "null"), ("ticket 7", "ticket 8"), ("writ.erased", "writ.other")]
     {
         assert!(text.contains(old), "{old}");
         std::fs::write(&commit, text.replace(old, new)).expect("written");
-        let report = verify(&files.lake(), &[files.public()]).expect("verified");
+        let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
         let is_named = |finding: &Finding| match finding {
             Finding::Record { reason, .. } => {
                 reason.contains("were removed without an erasure order")
@@ -149,14 +156,17 @@ async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hold_ends_in_the_record_before_anything_is_erased() {
-    let ((files, _), mut own) = (used(&Clocks::default()).await, Source::new("lake:one"));
+async fn erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
+    let ((files, _), mut own) =
+        (lake_with_secrets(&Clocks::default()).await, Source::new("lake:one"));
     let mut after_a_start = async |hold: Option<&str>| {
         let (lake, rule) =
             (files.open().await, RetentionRule { days: None, legal_hold: hold.map(Into::into) });
-        append(&lake, "lake:one", own.all([RecordBody::Retention(rule)])).await.expect("appended");
+        append(&lake, "lake:one", own.records([RecordBody::Retention(rule)]))
+            .await
+            .expect("appended");
         lake.close().await.expect("closed");
-        erase(&files.config(QUICK), of_lee()).await
+        erase(&files.config(QUICK), lee_filter()).await
     };
     let said = after_a_start(Some("case 2")).await.expect_err("held");
     assert!(said.contains("legal_hold_lifted = \"case 2\""), "{said}");
@@ -164,10 +174,10 @@ async fn a_hold_ends_in_the_record_before_anything_is_erased() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_erased_under_a_hold_in_a_running_lake_or_in_an_altered_file() {
-    let (files, mut edge) = used(&Clocks::default()).await;
+async fn erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
+    let (files, mut edge) = lake_with_secrets(&Clocks::default()).await;
     let refused = async |config: &StorageConfig, why: &str| {
-        let said = erase(config, of_lee()).await.expect_err(why);
+        let said = erase(config, lee_filter()).await.expect_err(why);
         assert!(said.contains(why), "{said}");
     };
     let mut held = files.config(QUICK);
@@ -180,8 +190,8 @@ async fn nothing_is_erased_under_a_hold_in_a_running_lake_or_in_an_altered_file(
     append(&lake, "edge-1", statements(&mut edge, "lee-old")).await.expect("appended");
     lake.close().await.expect("closed");
     for none in [
-        ErasureFilter { before: Some(Timestamp(1)), ..of_lee() },
-        ErasureFilter { environment: "test".parse().ok(), ..of_lee() },
+        ErasureFilter { before: Some(Timestamp(1)), ..lee_filter() },
+        ErasureFilter { environment: "test".parse().ok(), ..lee_filter() },
     ] {
         assert_eq!(erase(&files.config(QUICK), none).await, Ok(ErasureCounts::default()));
     }
@@ -192,28 +202,30 @@ async fn nothing_is_erased_under_a_hold_in_a_running_lake_or_in_an_altered_file(
     std::fs::write(&file, [&whole[..at], b"P", &whole[at + 1..]].concat()).expect("written");
     refused(&files.config(QUICK), "was altered").await;
     std::fs::write(&file, whole).expect("written");
-    assert!(check(&files).is_intact(), "also in the middle of it");
-    let rest = erase(&files.config(QUICK), of_lee()).await;
-    assert_eq!(rest, Ok(ErasureCounts { erasable: 2, earlier: 1, approvals: 0 }));
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact(), "also in the middle of it");
+    let rest = erase(&files.config(QUICK), lee_filter()).await;
+    assert_eq!(rest, Ok(ErasureCounts { erasable: 2, legacy: 1, approvals: 0 }));
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_text_goes_that_only_the_derived_tables_have_left() {
+async fn erasure_removes_text_that_remains_only_in_derived_tables() {
     let clocks = Clocks::default();
-    let (files, mut edge) = used(&clocks).await;
+    let (files, mut edge) = lake_with_secrets(&clocks).await;
     let lake = open(&files, &clocks, None).await;
-    clocks.on(40);
-    until("derived", async || lake.status().underived_records == 0).await;
-    clocks.on(460);
+    clocks.go_to_day(40);
+    wait_until("derived", async || lake.status().underived_records == 0).await;
+    clocks.go_to_day(460);
     edge.later_us = 460 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    until("gone", async || query(&lake, "SELECT min(lake_index) FROM records").await == ["17"])
-        .await;
+    wait_until("gone", async || {
+        query(&lake, "SELECT min(lake_index) FROM records").await == ["17"]
+    })
+    .await;
     let left = format!("SELECT count(*) FROM statements WHERE statement_text LIKE '%{SECRET}%'");
-    until("they still run", async || query(&lake, &left).await == ["2"]).await;
+    wait_until("they still run", async || query(&lake, &left).await == ["2"]).await;
     lake.close().await.expect("closed");
-    assert_eq!(erase(&files.config(QUICK), of_lee()).await.expect("erased").erasable, 2);
-    assert_eq!(with_secret(&files.lake()), 0);
-    assert!(check(&files).is_intact(), "{}", check(&files));
+    assert_eq!(erase(&files.config(QUICK), lee_filter()).await.expect("erased").erasable, 2);
+    assert_eq!(files_with_secret(&files.lake()), 0);
+    assert!(verify_lake(&files).is_intact(), "{}", verify_lake(&files));
 }

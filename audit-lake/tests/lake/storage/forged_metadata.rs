@@ -8,8 +8,10 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 use writ_audit_lake::verify::Finding;
 
-use crate::storage::tamper::{check, lake, read, relog, replace_column, write};
-use crate::support::files::{Files, filled, parquet_files, query};
+use crate::storage::tamper::{
+    forge_log, lake, read_batch, replace_column, verify_lake, write_batch,
+};
+use crate::support::files::{Files, filled_lake, parquet_files, query};
 use crate::support::source::{Source, outcome};
 
 /// Replaces `from` with the equally long `to` in a file's metadata, and leaves its rows unchanged.
@@ -33,7 +35,7 @@ fn edit_statistics(path: &std::path::Path, from: &str, to: &str) -> usize {
 }
 
 #[tokio::test]
-async fn statistics_that_hide_a_persons_records_are_named() {
+async fn forged_statistics_that_hide_a_principal_are_reported() {
     let files = lake().await;
     for path in parquet_files(&files.lake()) {
         assert!(
@@ -41,13 +43,13 @@ async fn statistics_that_hide_a_persons_records_are_named() {
             "smallest and largest"
         );
     }
-    relog(&files, |_, _| ());
+    forge_log(&files, |_, _| ());
     let opened = files.open().await;
     let hidden =
         query(&opened, "SELECT count(*) FROM records WHERE principal = 'agent:copilot'").await;
     assert_eq!(hidden, ["0"], "queries believe it");
     opened.close().await.expect("closed");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     let named = |finding: &&Finding| match finding {
         Finding::FileAltered { reason, .. } => reason.contains("statistics of column `principal`"),
         _ => false,
@@ -56,7 +58,7 @@ async fn statistics_that_hide_a_persons_records_are_named() {
 }
 
 #[tokio::test]
-async fn what_the_log_says_of_files_is_what_the_lake_wrote() {
+async fn forged_file_or_table_metadata_in_commits_is_reported() {
     let stats = json!({ "numRecords": 4, "minValues": { "principal": "a" }, "maxValues": { "principal": "b" } });
     type Edit = Box<dyn Fn(&mut Value)>;
     let add = |field: &'static str, value: Value| -> Edit {
@@ -92,8 +94,8 @@ async fn what_the_log_says_of_files_is_what_the_lake_wrote() {
     ];
     for (number, edit) in edits.iter().enumerate() {
         let files = lake().await;
-        relog(&files, |_, action| edit(action));
-        let findings = check(&files).findings;
+        forge_log(&files, |_, action| edit(action));
+        let findings = verify_lake(&files).findings;
         let named = |finding: &Finding| matches!(finding, Finding::CommitDamaged { .. });
         assert!(!findings.is_empty() && findings.iter().all(named), "edit {number}: {findings:?}");
     }
@@ -101,7 +103,7 @@ async fn what_the_log_says_of_files_is_what_the_lake_wrote() {
 
 /// Two parsers may read different values from JSON with a duplicate field.
 #[tokio::test]
-async fn a_field_that_is_there_twice_is_named() {
+async fn duplicate_json_field_in_a_commit_is_reported() {
     let files = lake().await;
     let log = files.lake().join("records/_delta_log/00000000000000000003.json");
     let text = std::fs::read_to_string(&log).expect("commit");
@@ -112,7 +114,7 @@ async fn a_field_that_is_there_twice_is_named() {
     );
     assert_ne!(text, twice);
     std::fs::write(&log, twice).expect("written");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert!(
         matches!(&findings[..], [Finding::CommitDamaged { version: 3, .. }, ..]),
         "{findings:?}"
@@ -122,16 +124,16 @@ async fn a_field_that_is_there_twice_is_named() {
 /// Earlier versions did not clamp timestamps. The value that they wrote is accepted, and any other
 /// counts as tampering.
 #[tokio::test]
-async fn times_as_earlier_versions_wrote_them_are_no_tampering() {
+async fn unclamped_legacy_timestamps_are_not_reported_as_tampering() {
     let records = vec![Source::new("edge-1").next_at(i64::MAX, outcome("st-1", None))];
-    let files: Files = filled(vec![("edge-1", records)]).await;
+    let files: Files = filled_lake(vec![("edge-1", records)]).await;
     let path = &parquet_files(&files.lake())[0];
     let set = |at: i64| {
         let times = TimestampMicrosecondArray::from(vec![at]).with_timezone("UTC");
         let times: ArrayRef = Arc::new(times);
-        write(path, &replace_column(&read(path), "at", times));
-        relog(&files, |_, _| ());
-        check(&files)
+        write_batch(path, &replace_column(&read_batch(path), "at", times));
+        forge_log(&files, |_, _| ());
+        verify_lake(&files)
     };
     let report = set(i64::MAX);
     assert!(report.is_intact(), "{report}");

@@ -7,11 +7,11 @@ use writ_audit_lake::{CommitIntervals, IngestError, IngestPort, verify};
 use writ_lake_store::delta::table::RecordsTable;
 use writ_lake_store::ingest::SOURCE_BYTES_MAX;
 
-use crate::support::files::{Files, append, count, files_of, parquet_files};
+use crate::support::files::{Files, append, count, list_files, parquet_files};
 use crate::support::source::{Source, event, intent};
 
 #[tokio::test]
-async fn a_restart_goes_on_where_it_was_and_shipping_again_changes_nothing() {
+async fn ingest_resumes_after_a_restart_and_drops_duplicates() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let first = edge.statements(3);
@@ -33,13 +33,13 @@ async fn a_restart_goes_on_where_it_was_and_shipping_again_changes_nothing() {
     let refused = append(&lake, "edge-1", first[..3].to_vec()).await.expect_err("long ago");
     assert!(refused.to_string().ends_with("resume shipping from 9"), "{refused}");
     lake.close().await.expect("closed");
-    let report = verify::verify(&files.lake(), &[files.public()]).expect("verified");
+    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
     assert!(report.is_intact(), "{report}");
     assert_eq!((report.records, report.sealed), (8, 8));
 }
 
 #[tokio::test]
-async fn a_hole_is_refused_with_the_number_that_must_come_next() {
+async fn sequence_gap_is_refused_with_the_expected_number() {
     let files = Files::new();
     let lake = files.open().await;
     let framed = Source::new("edge-1").statements(3);
@@ -79,7 +79,7 @@ async fn altered_and_mislabelled_records_are_refused() {
 }
 
 #[tokio::test]
-async fn a_source_that_forked_is_told_and_never_acknowledged() {
+async fn forked_source_chain_is_refused() {
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");
@@ -89,7 +89,7 @@ async fn a_source_that_forked_is_told_and_never_acknowledged() {
     append(&lake, "edge-1", before).await.expect("appended");
     append(&lake, "edge-1", real.clone()).await.expect("appended");
     // The disk was restored to record 2, and the source writes other records under the same numbers.
-    let _skipped = restored.next(crate::support::source::opened());
+    let _skipped = restored.next(crate::support::source::session_opened());
     let fork = restored.statements(2);
     for upto in [1, 2, 4] {
         let refused = append(&lake, "edge-1", fork[..upto].to_vec()).await.expect_err("a fork");
@@ -100,7 +100,7 @@ async fn a_source_that_forked_is_told_and_never_acknowledged() {
 }
 
 #[tokio::test]
-async fn waiting_batches_of_all_sources_are_one_commit() {
+async fn queued_batches_of_all_sources_share_one_commit() {
     let files = Files::new();
     let hour = Duration::from_secs(3_600);
     let lake = files
@@ -119,20 +119,20 @@ async fn waiting_batches_of_all_sources_are_one_commit() {
     assert_eq!(parquet_files(&files.lake()).len(), 1);
     drop(ingest);
     lake.close().await.expect("closed");
-    assert_eq!(files_of(&files.lake().join("checkpoints"), "json").len(), 1, "sealed at the end");
+    assert_eq!(list_files(&files.lake().join("checkpoints"), "json").len(), 1, "sealed at the end");
 }
 
 #[tokio::test]
-async fn a_source_that_can_send_no_more_does_not_wait_for_the_time_of_a_commit() {
+async fn source_at_its_byte_limit_triggers_an_early_commit() {
     let (files, hour) = (Files::new(), Duration::from_secs(3_600));
     let lake = files.open_with(CommitIntervals { commit: hour, checkpoint: hour }).await;
     let (ingest, half) = (lake.ingest(), "x".repeat(SOURCE_BYTES_MAX / 2));
     let (mut one, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
     let mut pending = Vec::new();
     for (name, framed) in [
-        ("edge-1", one.all([intent("stm_1", &half, DecisionKind::Allow)])),
-        ("edge-2", other.all([intent("stm_2", &half, DecisionKind::Allow)])),
-        ("edge-1", one.all([intent("stm_3", &half, DecisionKind::Allow)])),
+        ("edge-1", one.records([intent("stm_1", &half, DecisionKind::Allow)])),
+        ("edge-2", other.records([intent("stm_2", &half, DecisionKind::Allow)])),
+        ("edge-1", one.records([intent("stm_3", &half, DecisionKind::Allow)])),
     ] {
         pending.push(ingest.submit(name, None, framed).await.expect("queued"));
     }
@@ -146,7 +146,7 @@ async fn a_source_that_can_send_no_more_does_not_wait_for_the_time_of_a_commit()
 }
 
 #[tokio::test]
-async fn a_file_without_its_commit_is_seen_by_nobody() {
+async fn uncommitted_data_file_is_invisible_and_reported_as_a_leftover() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let lake = files.open().await;
@@ -159,20 +159,20 @@ async fn a_file_without_its_commit_is_seen_by_nobody() {
     let opened = RecordsTable::open(&files.lake()).await.expect("opened");
     assert_eq!(opened.files.len(), 1);
     // Just then it could be a lake that is about to commit it.
-    let report = verify::verify(&files.lake(), &[files.public()]).expect("verified");
+    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
     assert_eq!((report.uncommitted, report.leftovers), (vec![orphan.to_owned()], vec![]));
 
     let lake = files.open().await;
     assert_eq!(append(&lake, "edge-1", edge.statements(1)).await, Ok(4));
     assert_eq!(count(&lake).await, "4");
     lake.close().await.expect("closed");
-    let report = verify::verify(&files.lake(), &[files.public()]).expect("verified");
+    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
     assert!(report.is_intact(), "{report}");
     assert_eq!(report.leftovers, [orphan]);
 }
 
 #[tokio::test]
-async fn a_killed_lake_has_every_acknowledged_record_and_no_half_batch() {
+async fn killed_lake_keeps_acknowledged_records_and_drops_uncommitted_ones() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let hour = Duration::from_secs(3_600);
@@ -219,20 +219,20 @@ async fn the_delta_library_reads_what_the_lake_wrote() {
 }
 
 #[tokio::test]
-async fn only_the_control_plane_says_what_it_did() {
+async fn only_the_control_plane_may_ship_control_events() {
     let files = Files::new();
     let lake = files.open().await;
     let granted = || [event(1, "approval_granted", r#"{"id":"apr-1"}"#)];
-    let forged = append(&lake, "edge-1", Source::new("edge-1").all(granted())).await;
+    let forged = append(&lake, "edge-1", Source::new("edge-1").records(granted())).await;
     assert!(matches!(forged, Err(IngestError::NotItsEvent { seq: 1, .. })), "{forged:?}");
-    let framed = Source::new("control-plane:1").all(granted());
+    let framed = Source::new("control-plane:1").records(granted());
     assert_eq!(append(&lake, "control-plane:1", framed).await, Ok(1));
     assert_eq!(count(&lake).await, "1");
     lake.close().await.expect("closed");
 }
 
 #[tokio::test]
-async fn an_edge_that_was_moved_ships_what_it_had_left() {
+async fn moved_edge_may_still_ship_records_of_its_previous_environment() {
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");

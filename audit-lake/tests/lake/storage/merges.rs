@@ -18,7 +18,7 @@ use crate::support::source::{Source, intent, outcome};
 const IN_TIME: Duration = Duration::from_secs(60);
 
 /// Waits until the lake has fewer than `most` files.
-async fn fewer_files(lake: &Lake, most: u64) {
+async fn wait_for_fewer_files(lake: &Lake, most: u64) {
     let merged = async {
         while lake.status().files >= most {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -27,8 +27,8 @@ async fn fewer_files(lake: &Lake, most: u64) {
     tokio::time::timeout(IN_TIME, merged).await.unwrap_or_else(|_| panic!("{:?}", lake.status()));
 }
 
-fn check(files: &Files) -> verify::VerifyReport {
-    verify::verify(&files.lake(), &[files.public()]).expect("verified")
+fn verify_lake(files: &Files) -> verify::VerifyReport {
+    verify::verify(&files.lake(), &[files.public_key()]).expect("verified")
 }
 
 #[tokio::test]
@@ -39,12 +39,12 @@ async fn small_files_are_merged_and_every_proof_still_holds() {
     for _ in 0..40 {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     }
-    fewer_files(&lake, 16).await;
+    wait_for_fewer_files(&lake, 16).await;
     assert_eq!(count(&lake).await, "80");
     let sql = "SELECT count(*), min(lake_index), max(lake_index), count(DISTINCT seq) FROM records";
     assert_eq!(query(&lake, sql).await, ["80|0|79|80"]);
     lake.close().await.expect("closed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "{report}");
     assert_eq!((report.records, report.sealed, report.leftovers.len()), (80, 80, 0));
     // What was merged is removed at the latest with the next start.
@@ -57,11 +57,11 @@ async fn small_files_are_merged_and_every_proof_still_holds() {
     let mut bytes = std::fs::read(path).expect("file");
     bytes[200] ^= 1;
     std::fs::write(path, bytes).expect("written");
-    assert!(!check(&files).is_intact());
+    assert!(!verify_lake(&files).is_intact());
 }
 
 #[tokio::test]
-async fn a_merge_that_fails_stops_nothing_and_leaves_nothing() {
+async fn failed_merge_does_not_stop_ingest_or_leave_files_behind() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let lake = files.open().await;
@@ -73,16 +73,16 @@ async fn a_merge_that_fails_stops_nothing_and_leaves_nothing() {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended all the same");
     }
     // The first sixteen stay as they are, and those after them are merged.
-    fewer_files(&lake, 16 + 16).await;
+    wait_for_fewer_files(&lake, 16 + 16).await;
     assert_eq!(lake.status().failed_commits, 0);
     lake.close().await.expect("closed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(matches!(report.findings[..], [Finding::FileMissing { first: 2, .. }]), "{report}");
     assert_eq!(report.leftovers, Vec::<String>::new());
 }
 
 /// Runs `work` while `file` is replaced by a FIFO without a writer, so that opening it blocks.
-async fn while_it_hangs(file: &Path, work: impl Future<Output = ()>) {
+async fn with_blocked_file(file: &Path, work: impl Future<Output = ()>) {
     let (aside, pipe) = (file.with_extension("aside"), file.with_extension("pipe"));
     std::fs::rename(file, &aside).expect("set aside");
     rustix::fs::mkfifoat(rustix::fs::CWD, file, rustix::fs::Mode::RWXU).expect("a pipe");
@@ -94,11 +94,11 @@ async fn while_it_hangs(file: &Path, work: impl Future<Output = ()>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_merge_that_lasts_holds_up_no_commit() {
+async fn stalled_merge_does_not_block_commits() {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    while_it_hangs(&parquet_files(&files.lake())[0], async {
+    with_blocked_file(&parquet_files(&files.lake())[0], async {
         for _ in 0..40 {
             append(&lake, "edge-1", edge.statements(1)).await.expect("appended all the same");
         }
@@ -106,20 +106,20 @@ async fn a_merge_that_lasts_holds_up_no_commit() {
     })
     .await;
     lake.close().await.expect("closed");
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_fails_reads_no_history() {
+async fn recovery_from_a_failed_commit_does_not_reread_old_commits() {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
-    let early = next_commit(&files);
+    let early = next_commit_path(&files);
     for _ in 0..3 {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     }
     let framed = edge.statements(1);
-    while_it_hangs(&early, async {
-        without_the_log(&files, append(&lake, "edge-1", framed.clone()))
+    with_blocked_file(&early, async {
+        with_unwritable_log(&files, append(&lake, "edge-1", framed.clone()))
             .await
             .expect_err("not committed");
         assert_eq!(append(&lake, "edge-1", framed).await, Ok(8));
@@ -129,7 +129,7 @@ async fn a_commit_that_fails_reads_no_history() {
 }
 
 /// Runs `work` while no commit can be written, because the log's directory has another name.
-async fn without_the_log<T>(files: &Files, work: impl Future<Output = T>) -> T {
+async fn with_unwritable_log<T>(files: &Files, work: impl Future<Output = T>) -> T {
     let (log, moved) = (files.lake().join("records/_delta_log"), files.lake().join("moved"));
     std::fs::rename(&log, &moved).expect("moved");
     let outcome = work.await;
@@ -138,21 +138,21 @@ async fn without_the_log<T>(files: &Files, work: impl Future<Output = T>) -> T {
 }
 
 /// Returns the path of the next commit.
-fn next_commit(files: &Files) -> PathBuf {
+fn next_commit_path(files: &Files) -> PathBuf {
     let log = files.lake().join("records/_delta_log");
-    let version = crate::support::files::files_of(&log, "json").len();
+    let version = crate::support::files::list_files(&log, "json").len();
     log.join(format!("{version:020}.json"))
 }
 
 #[tokio::test]
-async fn a_commit_that_fails_is_refused_and_the_next_one_is_not() {
+async fn failed_commit_rejects_its_batch_and_a_retry_succeeds() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let framed = edge.statements(1);
     // Its file cannot be written, as on a full disk.
-    without_the_log(&files, append(&lake, "edge-1", framed.clone()))
+    with_unwritable_log(&files, append(&lake, "edge-1", framed.clone()))
         .await
         .expect_err("not committed");
     assert_eq!((count(&lake).await, lake.status().failed_commits), ("2".to_owned(), 1));
@@ -160,7 +160,7 @@ async fn a_commit_that_fails_is_refused_and_the_next_one_is_not() {
     assert_eq!(append(&lake, "edge-1", framed).await, Ok(4));
 
     // Somebody else writes the table.
-    let foreign = next_commit(&files);
+    let foreign = next_commit_path(&files);
     std::fs::write(&foreign, "{}").expect("written");
     let framed = edge.statements(1);
     for _ in 0..2 {
@@ -172,13 +172,13 @@ async fn a_commit_that_fails_is_refused_and_the_next_one_is_not() {
     std::fs::remove_file(&foreign).expect("removed");
     assert_eq!(append(&lake, "edge-1", framed).await, Ok(6));
     lake.close().await.expect("closed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "{report}");
     assert_eq!((report.records, report.leftovers.len()), (6, 0));
 }
 
 #[tokio::test]
-async fn what_an_interrupted_write_left_is_removed_once_its_records_are_elsewhere() {
+async fn leftover_file_is_removed_only_if_its_records_are_committed() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let lake = files.open().await;
@@ -202,7 +202,7 @@ async fn what_an_interrupted_write_left_is_removed_once_its_records_are_elsewher
 static HELD: PeakAlloc = PeakAlloc;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statements_of_a_megabyte_pass_through_little_memory() {
+async fn megabyte_statements_are_ingested_and_merged_in_bounded_memory() {
     const MIB: usize = 1024 * 1024;
     let files = Files::new();
     let mut edge = Source::new("edge-1");
@@ -215,10 +215,10 @@ async fn statements_of_a_megabyte_pass_through_little_memory() {
                 format!("SELECT {}", char::from(b'a' + (n % 20) as u8).to_string().repeat(MIB));
             intent(&format!("st-{round}-{n}"), &text, DecisionKind::Allow)
         };
-        let framed = edge.all((0..8).map(statement));
+        let framed = edge.records((0..8).map(statement));
         append(&lake, "edge-1", framed).await.expect("appended");
     }
-    fewer_files(&lake, 12).await;
+    wait_for_fewer_files(&lake, 12).await;
     assert_eq!(
         query(&lake, "SELECT count(*) FROM records WHERE length(statement_text) > 1000000").await,
         ["320"]
@@ -227,24 +227,25 @@ async fn statements_of_a_megabyte_pass_through_little_memory() {
     // The same sixteen files at once took more than a gigabyte.
     assert!(grown < 400, "{grown} MiB");
     lake.close().await.expect("closed");
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_texts_are_not_gathered_to_find_how_their_statements_ended() {
+async fn long_texts_stay_off_the_build_side_of_the_outcome_join() {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(2)).await.expect("appended");
     let text = "x".repeat(1024 * 1024);
     let long = |id| [intent(id, &text, DecisionKind::Allow), outcome(id, None)];
-    let framed = edge.all(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
+    let framed = edge.records(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
     append(&lake, "edge-1", framed).await.expect("appended");
     let session = lake.engine().session().await.expect("a session");
     let plan = session
         .sql("EXPLAIN SELECT statement_text, ended_at FROM statements")
         .await
         .expect("planned");
-    let plan = crate::support::files::rows(&plan.collect().await.expect("explained")).join("");
+    let plan =
+        crate::support::files::format_rows(&plan.collect().await.expect("explained")).join("");
     let (_, sides) = plan.split_once("HashJoinExec").expect("a join");
     let (gathered, _) = sides.split_once("PacedExec").expect("two sides");
     assert!(gathered.contains("= outcome") && !gathered.contains("= intent"), "{plan}");

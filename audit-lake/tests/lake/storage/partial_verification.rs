@@ -14,7 +14,7 @@ use crate::support::source::Source;
 const HOUR_US: i64 = 3_600 * 1_000_000;
 
 /// A lake with four records from each of four hours.
-async fn filled() -> Files {
+async fn four_hour_lake() -> Files {
     let (files, hours, mut edge) =
         (Files::new(), Arc::new(AtomicI64::new(0)), Source::new("edge-1"));
     for hour in 0..4 {
@@ -29,14 +29,14 @@ async fn filled() -> Files {
 }
 
 #[tokio::test]
-async fn only_what_is_asked_for_is_read_and_it_is_held_against_a_checkpoint() {
-    let files = filled().await;
+async fn verifying_since_a_time_skips_older_files_and_checks_newer_ones() {
+    let files = four_hour_lake().await;
     let heard = Cell::new((0, 0));
     let check = |hours: Option<i64>| -> VerifyReport {
         let progress = |done, all| heard.set((done, all));
         let since = hours.map(|hours| Timestamp(NOW.0 + hours * HOUR_US));
         let extent = VerifyOptions { since, progress: &progress, ..VerifyOptions::default() };
-        verify_with(&files.lake(), &[files.public()], extent).expect("verified")
+        verify_with(&files.lake(), &[files.public_key()], extent).expect("verified")
     };
     for (hours, skipped) in [(None, 0), (Some(-1), 0), (Some(0), 4), (Some(2), 12), (Some(9), 16)] {
         let report = check(hours);

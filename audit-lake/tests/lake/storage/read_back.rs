@@ -32,7 +32,7 @@ async fn read(
 }
 
 #[tokio::test]
-async fn a_control_plane_gets_its_own_events_back() {
+async fn control_plane_can_read_back_only_its_own_events() {
     let service = Service::start().await;
     let own = service.authority.certify(&["writ://control-plane/1"]);
     let mut control_plane = IngestServiceClient::new(service.channel(Some(own.clone())));
@@ -40,7 +40,7 @@ async fn a_control_plane_gets_its_own_events_back() {
     let mut shipped: Vec<ChainedRecord> = Vec::new();
     for round in 0..4_u64 {
         let numbers = 3 * round + 1..=3 * round + 3;
-        let events = log.all(numbers.map(|n| event(n, "policies_applied", "{}")));
+        let events = log.records(numbers.map(|n| event(n, "policies_applied", "{}")));
         let (_, error) = ship(&mut control_plane, vec![batch(OWN, &events)]).await;
         assert!(error.is_none(), "{error:?}");
         shipped.extend(events);

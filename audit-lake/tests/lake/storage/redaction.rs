@@ -10,12 +10,12 @@ use crate::support::source::{Source, event, outcome};
 const PLACE: &str = r#"{"type":"database_set","database":{"name":"shop","environment":"prod","host":"10.1.2.3","port":5432,"credential":{"file":"/etc/x"}}}"#;
 
 #[tokio::test]
-async fn auditors_do_not_read_where_databases_are() {
+async fn database_addresses_are_redacted_from_events() {
     let files = Files::new();
     let lake = files.open().await;
     let other = r#"{"type":"group_added","name":"10.1.2.3"}"#;
     let events = [event(1, "database_set", PLACE), event(2, "group_added", other)];
-    let framed = Source::new("control-plane:1").all(events);
+    let framed = Source::new("control-plane:1").records(events);
     append(&lake, "control-plane:1", framed).await.expect("appended");
     for table in ["control_events", "records"] {
         let sql = format!("SELECT payload FROM {table} ORDER BY event_seq");
@@ -31,16 +31,16 @@ async fn auditors_do_not_read_where_databases_are() {
     let found = "SELECT count(*) FROM records WHERE payload LIKE '%5432%'";
     assert_eq!(query(&lake, found).await, ["0"], "nor by guessing");
     lake.close().await.expect("closed");
-    let report = verify(&files.lake(), &[files.public()]).expect("verified");
+    let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
     assert!(report.is_intact(), "{report}");
 }
 
 #[tokio::test]
-async fn whoever_reads_the_leaves_can_tell_that_no_record_is_missing() {
+async fn leaf_hashes_reproduce_the_signed_root_despite_redaction() {
     let files = Files::new();
     let lake = files.open().await;
     let events = [event(1, "database_set", PLACE), event(2, "group_added", "{}")];
-    let framed = Source::new("control-plane:1").all(events);
+    let framed = Source::new("control-plane:1").records(events);
     append(&lake, "control-plane:1", framed).await.expect("appended");
     lake.close().await.expect("closed");
     let lake = files.open().await;
@@ -52,11 +52,11 @@ async fn whoever_reads_the_leaves_can_tell_that_no_record_is_missing() {
     let leaves = query(&lake, "SELECT leaf FROM records ORDER BY lake_index").await;
     let root = merkle::root(&leaves.iter().map(leaf).collect::<Vec<_>>());
     let signed = "SELECT tree_size, root, public_key FROM checkpoints ORDER BY number DESC LIMIT 1";
-    assert_eq!(query(&lake, signed).await, [format!("2|{root}|{}", files.public())]);
+    assert_eq!(query(&lake, signed).await, [format!("2|{root}|{}", files.public_key())]);
 }
 
 #[tokio::test]
-async fn no_record_breaks_everybodys_queries() {
+async fn extreme_times_and_counts_are_clamped_so_queries_do_not_overflow() {
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");
@@ -74,17 +74,17 @@ async fn no_record_breaks_everybodys_queries() {
             .await;
     assert_eq!(sums, ["true|true|true"]);
     lake.close().await.expect("closed");
-    let report = verify(&files.lake(), &[files.public()]).expect("verified");
+    let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
     assert!(report.is_intact(), "{report}");
 }
 
 #[tokio::test]
-async fn events_are_read_as_json() {
+async fn event_payloads_support_json_operators() {
     let files = Files::new();
     let lake = files.open().await;
     let event =
         event(1, "policies_applied", r#"{"type":"policies_applied","files":["a","b"],"n":7}"#);
-    let framed = Source::new("control-plane:1").all([event]);
+    let framed = Source::new("control-plane:1").records([event]);
     append(&lake, "control-plane:1", framed).await.expect("appended");
     for (expression, expected) in [
         ("payload::json->>'type'", "policies_applied"),

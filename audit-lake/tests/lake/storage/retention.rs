@@ -28,13 +28,13 @@ pub struct Clocks {
 
 impl Clocks {
     /// Advances both clocks to day `days`.
-    pub fn on(&self, days: i64) {
+    pub fn go_to_day(&self, days: i64) {
         self.lived.store(days * DAY_US, Ordering::SeqCst);
-        self.set(days);
+        self.set_wall_day(days);
     }
 
     /// Sets only the wall clock to day `days`.
-    pub fn set(&self, days: i64) {
+    pub fn set_wall_day(&self, days: i64) {
         self.shown.store(days * DAY_US, Ordering::SeqCst);
     }
 }
@@ -62,7 +62,7 @@ pub async fn open_with(
     Lake::open(&config, Arc::new(clock)).await.expect("opened")
 }
 
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+pub async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let waited = async {
         while !is_so().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -71,85 +71,85 @@ pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(IN_TIME, waited).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
-pub fn check(files: &Files) -> VerifyReport {
-    verify(&files.lake(), &[files.public()]).expect("verified")
+pub fn verify_lake(files: &Files) -> VerifyReport {
+    verify(&files.lake(), &[files.public_key()]).expect("verified")
 }
 
 /// Returns a lake on day 420, with 10 records from day 0 and 5 from day 300. One statement from day
 /// 0 has its outcome on day 300.
-async fn aged(files: &Files, clock: &Clocks) -> (Lake, Source) {
+async fn aged_lake(files: &Files, clock: &Clocks) -> (Lake, Source) {
     let lake = open(files, clock, Some("case 17")).await;
     let mut edge = Source::new("edge-1");
     append(&lake, "edge-1", edge.statements(4)).await.expect("appended");
     let framed = [
         edge.statements(0),
-        edge.all([
+        edge.records([
             intent("st-long", "SELECT pg_sleep(9)", writ_audit::DecisionKind::Allow),
             intent("st-lost", "SELECT 1", writ_audit::DecisionKind::Allow),
         ]),
     ];
     append(&lake, "edge-1", framed.concat()).await.expect("appended");
     // They are derived although they are few.
-    clock.on(2);
-    until("derived", async || lake.status().underived_records == 0).await;
-    clock.on(300);
+    clock.go_to_day(2);
+    wait_until("derived", async || lake.status().underived_records == 0).await;
+    clock.go_to_day(300);
     edge.later_us = 300 * DAY_US;
-    let end = edge.all([crate::support::source::outcome("st-long", None)]);
+    let end = edge.records([crate::support::source::outcome("st-long", None)]);
     append(&lake, "edge-1", [end, edge.statements(2)].concat()).await.expect("appended");
-    until("derived", async || lake.status().underived_records == 0).await;
-    clock.on(420);
+    wait_until("derived", async || lake.status().underived_records == 0).await;
+    clock.go_to_day(420);
     edge.later_us = 420 * DAY_US;
     (lake, edge)
 }
 
 /// Verifies the proof in the `retirement` table. Returns the number of deleted records and the rule
 /// that deleted them.
-async fn proven(lake: &Lake, files: &Files) -> Vec<String> {
+async fn verify_retirement(lake: &Lake, files: &Files) -> Vec<String> {
     let proof = query(lake, "SELECT proof FROM retirement").await.concat();
     let signed = SignedRetirement::decode(&hex::decode(proof).expect("hex")).expect("a proof");
-    signed.verify(&[files.public()]).expect("signed by the lake");
+    signed.verify(&[files.public_key()]).expect("signed by the lake");
     query(lake, "SELECT records, rule FROM retirement").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_records_go_with_a_proof_and_a_legal_hold_is_above_the_rule() {
+async fn expired_records_are_deleted_with_a_proof_unless_under_legal_hold() {
     let files = Files::new();
     let clock = Clocks::default();
-    let (lake, mut edge) = aged(&files, &clock).await;
+    let (lake, mut edge) = aged_lake(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact() && report.retired.is_none(), "{report}");
     assert_eq!(report.records, 17, "the hold");
 
     let lake = open(&files, &clock, None).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    until("gone", async || count(&lake).await == "9").await;
+    wait_until("gone", async || count(&lake).await == "9").await;
     let first = "SELECT min(lake_index), min(seq) FROM records";
     assert_eq!(query(&lake, first).await, ["10|11"]);
     let statements = "SELECT count(*), count(ended_at) FROM statements";
     let rule = "10|records stay for 400 days";
-    assert_eq!(proven(&lake, &files).await, [rule]);
-    until("gone from the tables", async || query(&lake, statements).await == ["6|5"]).await;
+    assert_eq!(verify_retirement(&lake, &files).await, [rule]);
+    wait_until("gone from the tables", async || query(&lake, statements).await == ["6|5"]).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("the chain goes on");
     lake.close().await.expect("closed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "{report}");
     let expected = "records 0 to 9, on 2025-01-07, as records stay for 400 days";
     assert_eq!(report.retired.as_deref(), Some(expected));
     let lake = open(&files, &clock, None).await;
     assert_eq!(count(&lake).await, "11", "also after a start");
-    assert_eq!(proven(&lake, &files).await, [rule]);
+    assert_eq!(verify_retirement(&lake, &files).await, [rule]);
     lake.close().await.expect("closed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hold_stays_until_it_is_lifted_by_its_text() {
+async fn legal_hold_survives_restarts_until_explicitly_lifted() {
     let (files, clock) = (Files::new(), Clocks::default());
-    let (mut lake, mut edge) = aged(&files, &clock).await;
+    let (mut lake, mut edge) = aged_lake(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let rule = RetentionRule { days: None, legal_hold: Some("case 17; case 18".into()) };
-    append(&lake, "lake:one", Source::new("lake:one").all([RecordBody::Retention(rule)]))
+    append(&lake, "lake:one", Source::new("lake:one").records([RecordBody::Retention(rule)]))
         .await
         .expect("appended");
     let mut config = files.config(QUICK);
@@ -169,7 +169,7 @@ async fn a_hold_stays_until_it_is_lifted_by_its_text() {
         assert_eq!(lake.retention().legal_hold.as_deref(), Some(holds));
     }
     lake.close().await.expect("closed");
-    assert_eq!(check(&files).retired, None);
+    assert_eq!(verify_lake(&files).retired, None);
     config.retention.legal_hold_lifted = Some("case 18".into());
     let now = Timestamp(NOW.0 + clock.shown.load(Ordering::SeqCst));
     Lake::open(&config, Arc::new(move || now))
@@ -179,20 +179,20 @@ async fn a_hold_stays_until_it_is_lifted_by_its_text() {
         .await
         .expect("closed");
     let lake = open(&files, &clock, None).await;
-    until("the control", async || count(&lake).await == "14").await;
+    wait_until("the control", async || count(&lake).await == "14").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_without_a_proof_is_found() {
+async fn deletion_without_a_valid_retention_proof_is_reported() {
     let files = Files::new();
     let clock = Clocks::default();
-    let (lake, mut edge) = aged(&files, &clock).await;
+    let (lake, mut edge) = aged_lake(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
     let lake = open(&files, &clock, None).await;
-    until("gone", async || count(&lake).await == "7").await;
+    wait_until("gone", async || count(&lake).await == "7").await;
     lake.close().await.expect("closed");
-    assert!(check(&files).is_intact(), "the control");
+    assert!(verify_lake(&files).is_intact(), "the control");
     // Somebody who has another key says that the lake did it.
     let stranger = writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public();
     let report = verify(&files.lake(), &[stranger]).expect("verified");
@@ -201,28 +201,28 @@ async fn what_goes_without_a_proof_is_found() {
     // Somebody removes a file.
     let file = parquet_files(&files.lake()).pop().expect("a file");
     std::fs::remove_file(file).expect("removed");
-    let report = check(&files);
+    let report = verify_lake(&files);
     let is_missing = |finding: &Finding| matches!(finding, Finding::FileMissing { .. });
     assert!(report.findings.iter().any(is_missing), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_week_of_a_small_lake_goes_at_once_and_not_more() {
+async fn retention_deletes_a_small_lake_one_week_at_a_time() {
     let (files, clock) = (Files::new(), Clocks::default());
     let (lake, mut edge) = (open(&files, &clock, None).await, Source::new("edge-1"));
     for day in 0..20 {
-        clock.on(day * 2);
+        clock.go_to_day(day * 2);
         edge.later_us = day * 2 * DAY_US;
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-        clock.on(day * 2 + 2);
-        until("derived", async || lake.status().underived_records == 0).await;
+        clock.go_to_day(day * 2 + 2);
+        wait_until("derived", async || lake.status().underived_records == 0).await;
     }
     // The rule, what makes sure of the clock, and the days of one part.
-    clock.on(400 + 3 + 8);
+    clock.go_to_day(400 + 3 + 8);
     edge.later_us = 411 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let first = "SELECT min(lake_index) FROM records";
-    until("gone", async || query(&lake, first).await == ["8"]).await;
+    wait_until("gone", async || query(&lake, first).await == ["8"]).await;
     lake.close().await.expect("closed");
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
 }

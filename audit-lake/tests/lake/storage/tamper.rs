@@ -15,7 +15,7 @@ use writ_audit_lake::storage::Lake;
 use writ_audit_lake::verify::{Finding, VerifyOptions, VerifyReport, verify, verify_with};
 use writ_lake_store::checkpoints;
 
-use crate::support::files::{Files, clock, files_of, filled, parquet_files};
+use crate::support::files::{Files, clock, filled_lake, list_files, parquet_files};
 use crate::support::source::{Source, event, intent, outcome};
 
 /// Returns ten records from two sources in three batches. Each batch becomes a commit and a
@@ -29,37 +29,37 @@ fn batches() -> Vec<(&'static str, Vec<ChainedRecord>)> {
 }
 
 pub async fn lake() -> Files {
-    let files = filled(batches()).await;
-    let report = check(&files);
+    let files = filled_lake(batches()).await;
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "the negative control: {report}");
     assert_eq!((report.records, report.files, report.checkpoints, report.sealed), (10, 3, 3, 10));
     assert_eq!(report.sources["edge-1"], 8);
     files
 }
 
-pub fn check(files: &Files) -> VerifyReport {
-    verify(&files.lake(), &[files.public()]).expect("verified")
+pub fn verify_lake(files: &Files) -> VerifyReport {
+    verify(&files.lake(), &[files.public_key()]).expect("verified")
 }
 
-fn name(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().expect("name").to_string_lossy().into_owned()
 }
 
-pub fn read(path: &Path) -> RecordBatch {
+pub fn read_batch(path: &Path) -> RecordBatch {
     let file = std::fs::File::open(path).expect("file");
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("parquet").build();
     let batches: Vec<RecordBatch> = reader.expect("reader").map(|b| b.expect("batch")).collect();
     arrow::compute::concat_batches(&batches[0].schema(), &batches).expect("one batch")
 }
 
-pub fn write(path: &Path, batch: &RecordBatch) {
+pub fn write_batch(path: &Path, batch: &RecordBatch) {
     let file = std::fs::File::create(path).expect("file");
     let mut writer = ArrowWriter::try_new(file, batch.schema(), None).expect("writer");
     writer.write(batch).expect("written");
     writer.close().expect("closed");
 }
 
-fn pick(batch: &RecordBatch, rows: &[u32]) -> RecordBatch {
+fn pick_rows(batch: &RecordBatch, rows: &[u32]) -> RecordBatch {
     take_record_batch(batch, &UInt32Array::from(rows.to_vec())).expect("taken")
 }
 
@@ -71,10 +71,10 @@ pub fn replace_column(batch: &RecordBatch, name: &str, array: ArrayRef) -> Recor
 
 /// Rewrites the Delta log to match the files, as a skilled attacker would: file sizes, file hashes
 /// and the hash chain of commits. `edit` may also change each action.
-pub fn relog(files: &Files, edit: impl Fn(u64, &mut Value)) {
+pub fn forge_log(files: &Files, edit: impl Fn(u64, &mut Value)) {
     let table = files.lake().join("records");
     let mut previous: Option<String> = None;
-    for (version, path) in files_of(&table.join("_delta_log"), "json").iter().enumerate() {
+    for (version, path) in list_files(&table.join("_delta_log"), "json").iter().enumerate() {
         let text = std::fs::read_to_string(path).expect("commit");
         let mut out = String::new();
         for line in text.lines() {
@@ -98,23 +98,23 @@ pub fn relog(files: &Files, edit: impl Fn(u64, &mut Value)) {
 }
 
 fn commit_files(files: &Files) -> Vec<PathBuf> {
-    files_of(&files.lake().join("records/_delta_log"), "json")
+    list_files(&files.lake().join("records/_delta_log"), "json")
 }
 
 fn checkpoint_files(files: &Files) -> Vec<PathBuf> {
-    files_of(&files.lake().join("checkpoints"), "json")
+    list_files(&files.lake().join("checkpoints"), "json")
 }
 
 #[tokio::test]
-async fn rewriting_the_log_without_a_change_is_no_tampering() {
+async fn rewriting_the_log_unchanged_passes_verification() {
     // The control for every test below that rewrites the log: what it finds is not the rewriting.
     let files = lake().await;
-    relog(&files, |_, _| ());
-    assert!(check(&files).is_intact());
+    forge_log(&files, |_, _| ());
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test]
-async fn a_flipped_byte_anywhere_in_a_file_names_the_file() {
+async fn flipped_byte_anywhere_in_a_data_file_is_reported() {
     let files = lake().await;
     for path in parquet_files(&files.lake()) {
         let bytes = std::fs::read(&path).expect("file");
@@ -122,37 +122,37 @@ async fn a_flipped_byte_anywhere_in_a_file_names_the_file() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 0x10;
             std::fs::write(&path, &flipped).expect("written");
-            let findings = check(&files).findings;
-            let named = |finding: &Finding| matches!(finding, Finding::FileAltered { path: found, .. } if *found == name(&path));
+            let findings = verify_lake(&files).findings;
+            let named = |finding: &Finding| matches!(finding, Finding::FileAltered { path: found, .. } if *found == file_name(&path));
             assert!(findings.iter().any(named), "byte {at}: {findings:?}");
         }
         std::fs::write(&path, bytes).expect("restored");
     }
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
 }
 
 #[tokio::test]
-async fn a_removed_file_is_named_and_the_rest_still_verified() {
+async fn removed_file_is_reported_and_the_rest_is_still_verified() {
     let files = lake().await;
     let paths = parquet_files(&files.lake());
     std::fs::remove_file(&paths[1]).expect("removed");
-    let missing = Finding::FileMissing { path: name(&paths[1]), first: 4, last: 5 };
-    assert_eq!(check(&files).findings, std::slice::from_ref(&missing));
+    let missing = Finding::FileMissing { path: file_name(&paths[1]), first: 4, last: 5 };
+    assert_eq!(verify_lake(&files).findings, std::slice::from_ref(&missing));
     let mut last = std::fs::read(&paths[2]).expect("file");
     last[100] ^= 1;
     std::fs::write(&paths[2], last).expect("written");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert_eq!(findings[0], missing);
     assert!(matches!(&findings[1], Finding::FileAltered { first: 6, last: 9, .. }), "{findings:?}");
 }
 
 #[tokio::test]
-async fn a_removed_record_is_named() {
+async fn removed_record_is_reported() {
     let files = lake().await;
     let path = &parquet_files(&files.lake())[0];
-    write(path, &pick(&read(path), &[0, 2, 3]));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(path, &pick_rows(&read_batch(path), &[0, 2, 3]));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let named = |finding: &Finding| match finding {
         Finding::Record { index: 1, source_name, seq: 3, reason, .. } => {
             source_name == "edge-1" && reason.contains("records 2 to 2 were removed")
@@ -163,23 +163,23 @@ async fn a_removed_record_is_named() {
 }
 
 #[tokio::test]
-async fn reordered_records_are_named() {
+async fn reordered_records_are_reported() {
     let files = lake().await;
     let path = &parquet_files(&files.lake())[0];
-    write(path, &pick(&read(path), &[0, 2, 1, 3]));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(path, &pick_rows(&read_batch(path), &[0, 2, 1, 3]));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let named = |finding: &Finding| matches!(finding, Finding::Record { index: 1, seq: 3, .. });
     assert!(findings.iter().any(named), "{findings:?}");
 }
 
 #[tokio::test]
-async fn an_inserted_record_is_named() {
+async fn inserted_record_is_reported() {
     let files = lake().await;
     let path = &parquet_files(&files.lake())[0];
-    write(path, &pick(&read(path), &[0, 1, 1, 2, 3]));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(path, &pick_rows(&read_batch(path), &[0, 1, 1, 2, 3]));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let named = |finding: &Finding| match finding {
         Finding::Record { index: 2, seq: 2, reason, .. } => reason.contains("inserted"),
         _ => false,
@@ -188,18 +188,18 @@ async fn an_inserted_record_is_named() {
 }
 
 #[tokio::test]
-async fn an_edited_column_is_named() {
+async fn edited_column_is_reported() {
     let files = lake().await;
     let path = &parquet_files(&files.lake())[2];
-    let batch = read(path);
+    let batch = read_batch(path);
     let index = batch.schema().index_of("statement_text").expect("column");
     let texts = batch.column(index).as_any().downcast_ref::<StringArray>().expect("text");
     let edited: StringArray = texts.iter().map(|text| text.map(|_| "SELECT 'nothing'")).collect();
-    write(path, &replace_column(&batch, "statement_text", Arc::new(edited)));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(path, &replace_column(&batch, "statement_text", Arc::new(edited)));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let expected = Finding::Column {
-        path: name(path),
+        path: file_name(path),
         index: 6,
         source_name: "edge-1".into(),
         seq: 5,
@@ -210,19 +210,19 @@ async fn an_edited_column_is_named() {
 }
 
 #[tokio::test]
-async fn an_edited_record_is_named() {
+async fn edited_record_is_reported() {
     let files = lake().await;
     let path = &parquet_files(&files.lake())[1];
     let mut other = Source::new("edge-2");
-    let forged = other.all([
+    let forged = other.records([
         intent("edge-2-0-0", "SELECT 'nothing'", DecisionKind::Allow),
         outcome("edge-2-0-0", None),
     ]);
-    let batch = read(path);
+    let batch = read_batch(path);
     let bytes = arrow::array::BinaryArray::from_iter_values(forged.iter().map(|f| &f.bytes));
-    write(path, &replace_column(&batch, "record", Arc::new(bytes)));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(path, &replace_column(&batch, "record", Arc::new(bytes)));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let named = |finding: &Finding| match finding {
         Finding::Record { index: 4, source_name, seq: 1, reason, .. } => {
             source_name == "edge-2" && reason.contains("it was edited")
@@ -234,11 +234,13 @@ async fn an_edited_record_is_named() {
 
 /// Simulates the strongest attacker without the key: rebuilds the whole lake from edited records
 /// and keeps the genuine checkpoints.
-async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>)) -> VerifyReport {
+async fn verify_rebuilt_lake(
+    edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>),
+) -> VerifyReport {
     let files = lake().await;
     let mut batches = batches();
     edit(&mut batches);
-    let forged = filled(batches).await;
+    let forged = filled_lake(batches).await;
     let id = |files: &Files| {
         let first = std::fs::read_to_string(&commit_files(files)[0]).expect("commit");
         let metadata = first.lines().find_map(|line| {
@@ -248,27 +250,27 @@ async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>))
         metadata.expect("id")
     };
     let real = id(&files);
-    relog(&forged, |_, action| {
+    forge_log(&forged, |_, action| {
         if let Some(metadata) = action.get_mut("metaData") {
             metadata["id"] = real.clone().into();
         }
     });
     std::fs::remove_dir_all(files.lake().join("records")).expect("removed");
     std::fs::rename(forged.lake().join("records"), files.lake().join("records")).expect("moved");
-    check(&files)
+    verify_lake(&files)
 }
 
 #[tokio::test]
-async fn recomputing_everything_still_meets_the_signed_root() {
-    let control = recomputed(|_| ()).await;
+async fn lake_rebuilt_from_edited_records_fails_the_signed_root_check() {
+    let control = verify_rebuilt_lake(|_| ()).await;
     assert!(control.is_intact(), "{control}");
-    let report = recomputed(|batches| {
+    let report = verify_rebuilt_lake(|batches| {
         let mut edge = Source::new("edge-2");
         batches[1].1 = edge.statements(1);
         batches[1].1[1] = {
             let mut edge = Source::new("edge-2");
             let intent: RecordBody = intent("edge-2-0-0", "SELECT 0", DecisionKind::Allow);
-            edge.all([intent, outcome("edge-2-0-0", Some("57014"))])[1].clone()
+            edge.records([intent, outcome("edge-2-0-0", Some("57014"))])[1].clone()
         };
     })
     .await;
@@ -280,8 +282,8 @@ async fn recomputing_everything_still_meets_the_signed_root() {
 }
 
 #[tokio::test]
-async fn a_truncated_table_meets_the_checkpoints() {
-    let report = recomputed(|batches| {
+async fn truncated_table_is_reported_as_a_rollback() {
+    let report = verify_rebuilt_lake(|batches| {
         batches.pop();
     })
     .await;
@@ -289,10 +291,13 @@ async fn a_truncated_table_meets_the_checkpoints() {
 }
 
 #[tokio::test]
-async fn a_removed_last_commit_is_a_roll_back_and_the_lake_does_not_open() {
+async fn removed_last_commit_is_reported_as_a_rollback_and_blocks_startup() {
     let files = lake().await;
     std::fs::remove_file(commit_files(&files).last().expect("commit")).expect("removed");
-    assert_eq!(check(&files).findings, [Finding::RolledBack { number: 3, sealed: 10, found: 6 }]);
+    assert_eq!(
+        verify_lake(&files).findings,
+        [Finding::RolledBack { number: 3, sealed: 10, found: 6 }]
+    );
     let refused = Lake::open(&files.config(crate::support::files::QUICK), clock())
         .await
         .expect_err("rolled back");
@@ -300,34 +305,34 @@ async fn a_removed_last_commit_is_a_roll_back_and_the_lake_does_not_open() {
 }
 
 #[tokio::test]
-async fn removed_and_edited_commits_are_named() {
+async fn removed_and_edited_commits_are_reported() {
     let files = lake().await;
     let path = &commit_files(&files)[2];
     let text = std::fs::read_to_string(path).expect("commit");
     std::fs::write(path, text.replace("\"timestamp\":", "\"timestamp\": ")).expect("written");
-    assert_eq!(check(&files).findings, [Finding::CommitAltered { version: 2, next: 3 }]);
+    assert_eq!(verify_lake(&files).findings, [Finding::CommitAltered { version: 2, next: 3 }]);
     std::fs::remove_file(path).expect("removed");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert_eq!(findings[0], Finding::CommitMissing { version: 2 });
     std::fs::write(path, "{}{").expect("written");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert!(matches!(findings[0], Finding::CommitDamaged { version: 2, .. }), "{findings:?}");
     let foreign = files.lake().join("records/_delta_log/00000000000000000003.checkpoint.parquet");
     std::fs::write(foreign, "x").expect("written");
     let named = |finding: &Finding| matches!(finding, Finding::LogForeign { .. });
-    assert!(check(&files).findings.iter().any(named));
+    assert!(verify_lake(&files).findings.iter().any(named));
 }
 
 #[tokio::test]
-async fn damaged_forged_and_removed_checkpoints_are_named() {
+async fn damaged_forged_and_removed_checkpoints_are_reported() {
     let files = lake().await;
     let paths = checkpoint_files(&files);
     let text = std::fs::read_to_string(&paths[1]).expect("checkpoint");
     std::fs::write(&paths[1], text.replace("\"tree_size\": 6", "\"tree_size\": 5"))
         .expect("written");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert!(
-        matches!(&findings[..], [Finding::CheckpointDamaged { name: n, .. }] if *n == name(&paths[1])),
+        matches!(&findings[..], [Finding::CheckpointDamaged { name: n, .. }] if *n == file_name(&paths[1])),
         "{findings:?}"
     );
 
@@ -335,30 +340,30 @@ async fn damaged_forged_and_removed_checkpoints_are_named() {
     let other = SigningKey::from_seed(&[9; 32]).expect("seed");
     let forged = checkpoints::render(&real.content.clone().sign(&other));
     std::fs::write(&paths[1], forged).expect("written");
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert!(matches!(findings[..], [Finding::CheckpointForged { number: 2, .. }]), "{findings:?}");
 
     std::fs::remove_file(&paths[1]).expect("removed");
-    assert_eq!(check(&files).findings, [Finding::CheckpointMissing { number: 2 }]);
+    assert_eq!(verify_lake(&files).findings, [Finding::CheckpointMissing { number: 2 }]);
     std::fs::write(&paths[1], &text).expect("restored");
-    assert!(check(&files).is_intact());
+    assert!(verify_lake(&files).is_intact());
     for path in &paths {
         std::fs::remove_file(path).expect("removed");
     }
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     assert!(findings.contains(&Finding::Unsealed { records: 10 }), "{findings:?}");
     assert!(findings.contains(&Finding::CheckpointMissing { number: 2 }), "{findings:?}");
 }
 
 #[tokio::test]
-async fn a_kept_checkpoint_shows_a_lake_that_was_rolled_back_with_its_checkpoints() {
+async fn external_checkpoint_reveals_a_rollback_of_table_and_checkpoints() {
     let files = lake().await;
     let paths = checkpoint_files(&files);
     let kept = checkpoints::read(&paths[2]).expect("checkpoint");
     std::fs::remove_file(&paths[2]).expect("removed");
     std::fs::remove_file(&commit_files(&files)[3]).expect("removed");
-    assert!(check(&files).is_intact(), "nothing in the lake itself can show this");
-    let keys: [PublicKey; 1] = [files.public()];
+    assert!(verify_lake(&files).is_intact(), "nothing in the lake itself can show this");
+    let keys: [PublicKey; 1] = [files.public_key()];
     let report = verify_with(
         &files.lake(),
         &keys,
@@ -373,38 +378,38 @@ async fn a_kept_checkpoint_shows_a_lake_that_was_rolled_back_with_its_checkpoint
 }
 
 #[tokio::test]
-async fn tampering_inside_a_merged_file_is_named_like_anywhere_else() {
+async fn tampering_inside_a_merged_file_is_reported() {
     let mut edge = Source::new("edge-1");
-    let files = filled((0..16).map(|_| ("edge-1", edge.statements(1))).collect()).await;
+    let files = filled_lake((0..16).map(|_| ("edge-1", edge.statements(1))).collect()).await;
     let paths = parquet_files(&files.lake());
-    let merged = paths.iter().find(|path| name(path).contains("-32-")).expect("a merged file");
-    let report = check(&files);
+    let merged = paths.iter().find(|path| file_name(path).contains("-32-")).expect("a merged file");
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "the negative control: {report}");
     assert_eq!((report.files, report.checkpoints, report.sealed), (1, 16, 32));
     let rows: Vec<u32> = (0..32).filter(|row| *row != 9).collect();
-    write(merged, &pick(&read(merged), &rows));
-    relog(&files, |_, _| ());
-    let findings = check(&files).findings;
+    write_batch(merged, &pick_rows(&read_batch(merged), &rows));
+    forge_log(&files, |_, _| ());
+    let findings = verify_lake(&files).findings;
     let named = |finding: &Finding| match finding {
         Finding::Record { index: 9, seq: 11, reason, .. } => reason.contains("records 10 to 10"),
         _ => false,
     };
     assert!(findings.iter().any(named), "{findings:?}");
     // A merge that does not put back what it takes away is refused as a commit.
-    let files = filled(batches()).await;
-    relog(&files, |version, action| {
+    let files = filled_lake(batches()).await;
+    forge_log(&files, |version, action| {
         if version == 3 && action.get("txn").is_some() {
-            let path = name(&parquet_files(&files.lake())[0]);
+            let path = file_name(&parquet_files(&files.lake())[0]);
             *action = serde_json::json!({ "remove": { "path": path, "dataChange": true } });
         }
     });
-    let findings = check(&files).findings;
+    let findings = verify_lake(&files).findings;
     let damaged = |finding: &Finding| matches!(finding, Finding::CommitDamaged { version: 3, .. });
     assert!(findings.iter().any(damaged), "{findings:?}");
 }
 
 #[tokio::test]
-async fn another_key_trusts_nothing() {
+async fn verification_fails_with_a_wrong_or_missing_key() {
     let files = lake().await;
     let other = SigningKey::from_seed(&[9; 32]).expect("seed").public();
     let report = verify(&files.lake(), &[other]).expect("verified");
@@ -413,12 +418,12 @@ async fn another_key_trusts_nothing() {
 }
 
 #[tokio::test]
-async fn records_under_a_name_by_somebody_else_are_found_by_what_the_node_said() {
+async fn records_diverged_event_becomes_a_finding() {
     let said = r#"{"type":"records_diverged","name":"edge-1","reason":"record 7 is another one"}"#;
     let events = [event(1, "policies_applied", "{}"), event(2, "records_diverged", said)];
     let mut all = batches();
-    all.push(("control-plane:1", Source::new("control-plane:1").all(events)));
-    let findings = check(&filled(all).await).findings;
+    all.push(("control-plane:1", Source::new("control-plane:1").records(events)));
+    let findings = verify_lake(&filled_lake(all).await).findings;
     let expected = Finding::Diverged {
         source_name: "edge-1".into(),
         event: 2,
@@ -428,10 +433,10 @@ async fn records_under_a_name_by_somebody_else_are_found_by_what_the_node_said()
 }
 
 #[tokio::test]
-async fn an_event_without_its_content_is_named_and_no_tampering() {
+async fn oversized_event_without_content_is_listed_but_is_not_tampering() {
     let payload = r#"{"type":"x","left_out":{"bytes":25094730,"sha256":"00ff"}}"#;
-    let records = Source::new("control-plane:1").all([event(1, "x", payload)]);
-    let report = check(&filled(vec![("control-plane:1", records)]).await);
+    let records = Source::new("control-plane:1").records([event(1, "x", payload)]);
+    let report = verify_lake(&filled_lake(vec![("control-plane:1", records)]).await);
     assert!(report.is_intact(), "{report}");
     let [said] = &report.left_out[..] else { panic!("{report}") };
     assert!(
@@ -442,10 +447,10 @@ async fn an_event_without_its_content_is_named_and_no_tampering() {
 
 /// A restored control plane recovers only the events that its signed log head covers.
 #[tokio::test]
-async fn a_head_that_does_not_go_with_the_events_is_found() {
+async fn log_head_that_does_not_match_the_events_is_reported() {
     const OWN: &str = "control-plane:1";
     let events = (1..=3).map(|n| event(n, "policies_applied", "{}"));
-    let files = filled(vec![(OWN, Source::new(OWN).all(events))]).await;
+    let files = filled_lake(vec![(OWN, Source::new(OWN).records(events))]).await;
     let RecordBody::ControlEvent(third) = event(3, "policies_applied", "{}") else {
         panic!("an event")
     };
@@ -456,7 +461,7 @@ async fn a_head_that_does_not_go_with_the_events_is_found() {
         let head = writ_proto::v1::LogHead { source, event, hash, signature: vec![1; 64] };
         let bytes = prost::Message::encode_to_vec(&head);
         std::fs::write(directory.join(OWN), bytes).expect("written");
-        check(&files).findings
+        verify_lake(&files).findings
     };
     assert_eq!(found(3, &third.hash), [], "the negative control");
     for (event, hash) in [(3, [9; 32]), (2, [9; 32]), (4, third.hash)] {
@@ -464,5 +469,5 @@ async fn a_head_that_does_not_go_with_the_events_is_found() {
         assert!(matches!(&findings[..], [Finding::LogHead { .. }]), "{event}: {findings:?}");
     }
     std::fs::write(directory.join(OWN), b"\xff").expect("written");
-    assert!(matches!(&check(&files).findings[..], [Finding::LogHead { .. }]));
+    assert!(matches!(&verify_lake(&files).findings[..], [Finding::LogHead { .. }]));
 }

@@ -36,7 +36,7 @@ pub struct Unreliable {
 }
 
 impl Unreliable {
-    pub fn fail(&self, fault: Option<(&'static str, Fault)>) {
+    pub fn set_fault(&self, fault: Option<(&'static str, Fault)>) {
         *self.fault.lock() = fault;
     }
 }

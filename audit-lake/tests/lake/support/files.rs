@@ -37,17 +37,17 @@ impl Files {
         self.dir.path().join("tables")
     }
 
-    pub fn key(&self) -> PathBuf {
+    pub fn key_path(&self) -> PathBuf {
         self.dir.path().join("keys/checkpoint.key")
     }
 
-    pub fn public(&self) -> PublicKey {
-        let path = writ_lake_store::checkpoints::keys::public_path(&self.key());
+    pub fn public_key(&self) -> PublicKey {
+        let path = writ_lake_store::checkpoints::keys::public_path(&self.key_path());
         writ_lake_store::checkpoints::keys::load_public(&path).expect("public key")
     }
 
     pub fn config(&self, cadence: CommitIntervals) -> StorageConfig {
-        StorageConfig { cadence, ..StorageConfig::new(self.lake(), self.key()) }
+        StorageConfig { intervals: cadence, ..StorageConfig::new(self.lake(), self.key_path()) }
     }
 
     pub async fn open(&self) -> Lake {
@@ -68,7 +68,7 @@ pub async fn append(
 }
 
 /// Returns a closed lake with these records. Each batch has its own commit and checkpoint.
-pub async fn filled(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
+pub async fn filled_lake(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
     let files = Files::new();
     for (source, framed) in batches {
         let lake = files.open().await;
@@ -79,7 +79,7 @@ pub async fn filled(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
 }
 
 /// Formats the rows as text, with columns separated by `|`.
-pub fn rows(batches: &[RecordBatch]) -> Vec<String> {
+pub fn format_rows(batches: &[RecordBatch]) -> Vec<String> {
     let row = |batch: &RecordBatch, row| {
         let cells: Vec<String> = batch
             .columns()
@@ -93,7 +93,7 @@ pub fn rows(batches: &[RecordBatch]) -> Vec<String> {
 }
 
 pub async fn query(lake: &Lake, sql: &str) -> Vec<String> {
-    rows(&lake.engine().query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error}")))
+    format_rows(&lake.engine().query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error}")))
 }
 
 pub async fn count(lake: &Lake) -> String {
@@ -102,10 +102,10 @@ pub async fn count(lake: &Lake) -> String {
 
 /// The data files of a lake, in lake order.
 pub fn parquet_files(lake: &Path) -> Vec<PathBuf> {
-    files_of(&lake.join("records"), "parquet")
+    list_files(&lake.join("records"), "parquet")
 }
 
-pub fn files_of(directory: &Path, extension: &str) -> Vec<PathBuf> {
+pub fn list_files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).expect("directory");
     let mut paths: Vec<PathBuf> = entries
         .map(|entry| entry.expect("entry").path())

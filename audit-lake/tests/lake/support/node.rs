@@ -86,11 +86,11 @@ impl Authority {
 
     /// Initializes `data_dir` for an enrolled lake with a last known good configuration.
     pub fn enrol_lake(&self, data_dir: &Path) {
-        self.settle(data_dir, self.certify(&["writ://lake/lake-1"]));
+        self.init_data_dir(data_dir, self.certify(&["writ://lake/lake-1"]));
     }
 
     /// Like `enrol_lake`, for the node with the given certificate.
-    pub fn settle(&self, data_dir: &Path, Certified { certificate, key }: Certified) {
+    pub fn init_data_dir(&self, data_dir: &Path, Certified { certificate, key }: Certified) {
         let certificate = v1::Certificate {
             certificate_pem: certificate,
             ca_pem: self.ca_pem.clone(),

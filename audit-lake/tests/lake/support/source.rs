@@ -37,7 +37,7 @@ impl Source {
     }
 
     /// Returns one record for each body.
-    pub fn all(&mut self, bodies: impl IntoIterator<Item = RecordBody>) -> Vec<ChainedRecord> {
+    pub fn records(&mut self, bodies: impl IntoIterator<Item = RecordBody>) -> Vec<ChainedRecord> {
         bodies.into_iter().map(|body| self.next(body)).collect()
     }
 
@@ -49,7 +49,7 @@ impl Source {
             [intent(&id, &format!("SELECT {n}"), DecisionKind::Allow), outcome(&id, None)]
         });
         let bodies: Vec<RecordBody> = bodies.collect();
-        self.all(bodies)
+        self.records(bodies)
     }
 }
 
@@ -117,7 +117,7 @@ pub fn outcome(id: &str, sqlstate: Option<&str>) -> RecordBody {
     })
 }
 
-pub fn opened() -> RecordBody {
+pub fn session_opened() -> RecordBody {
     let (session, authentication) = (session(), "token".to_owned());
     RecordBody::SessionOpened(SessionOpened {
         controls: None,
@@ -128,7 +128,7 @@ pub fn opened() -> RecordBody {
     })
 }
 
-pub fn closed() -> RecordBody {
+pub fn session_closed() -> RecordBody {
     RecordBody::SessionClosed(SessionClosed {
         session: "s-1".parse().expect("id"),
         reason: "terminated".into(),
