@@ -6,7 +6,7 @@ use rustls::pki_types::ServerName;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use tokio_rustls::TlsConnector;
 use writ_lake_client::RustlsConnector;
-pub(crate) use writ_lake_client::explain;
+pub(crate) use writ_lake_client::format_error;
 use writ_node::peer::PeerRole;
 
 use crate::failure::{Failure, Result, chain};
@@ -148,7 +148,7 @@ pub(crate) async fn plain(target: &PgTarget) -> Result<tokio_postgres::Client> {
 }
 
 fn failed(target: &PgTarget, error: &tokio_postgres::Error) -> Failure {
-    Failure::no(format!("{}:{}: {}", target.host, target.port, explain(error)))
+    Failure::no(format!("{}:{}: {}", target.host, target.port, format_error(error)))
 }
 
 fn config(target: &PgTarget) -> tokio_postgres::Config {
@@ -170,7 +170,7 @@ pub(crate) async fn rows(
     query: &str,
 ) -> Result<Vec<SimpleQueryRow>> {
     let messages =
-        session.simple_query(query).await.map_err(|error| Failure::no(explain(&error)))?;
+        session.simple_query(query).await.map_err(|error| Failure::no(format_error(&error)))?;
     let row = |message| match message {
         SimpleQueryMessage::Row(row) => Some(row),
         _ => None,

@@ -6,7 +6,9 @@ use writ_audit::{
     SignedRetirement, SourceHead,
 };
 
-use crate::columns::{bytes, hash, number, strange, text, time};
+use crate::columns::{
+    column_error, decode_hash, decode_hex, parse_timestamp, parse_u64, required_text,
+};
 use crate::{LakeError, LakeReader, Result};
 
 /// Selects checkpoints without their source heads.
@@ -14,7 +16,7 @@ const CHECKPOINT: &str = "SELECT lake, number, tree_size, root, time, previous, 
 
 impl LakeReader {
     /// Returns the first checkpoint that matches `condition`, and the lake's public key.
-    pub async fn checkpoint(
+    pub async fn find_checkpoint(
         &self,
         condition: &str,
     ) -> Result<Option<(SignedCheckpoint, Option<String>)>> {
@@ -22,57 +24,63 @@ impl LakeReader {
         let take = |row: &SimpleQueryRow| {
             let previous: Option<&str> = row.try_get("previous").ok().flatten();
             let content = Checkpoint {
-                lake: text(row, "lake")?.to_owned(),
-                number: number(row, "number")?,
-                tree_size: number(row, "tree_size")?,
-                root: MerkleHash(hash(text(row, "root")?, "root")?),
+                lake: required_text(row, "lake")?.to_owned(),
+                number: parse_u64(row, "number")?,
+                tree_size: parse_u64(row, "tree_size")?,
+                root: MerkleHash(decode_hash(required_text(row, "root")?, "root")?),
                 heads: Vec::new(),
-                at: time(row, "time")?,
+                at: parse_timestamp(row, "time")?,
                 previous: previous
-                    .map(|previous| hash(previous, "previous").map(CheckpointHash))
+                    .map(|previous| decode_hash(previous, "previous").map(CheckpointHash))
                     .transpose()?,
             };
-            let (key, signature) = (KeyId(text(row, "key")?.to_owned()), text(row, "signature")?);
+            let (key, signature) =
+                (KeyId(required_text(row, "key")?.to_owned()), required_text(row, "signature")?);
             let signed =
-                SignedCheckpoint { content, key, signature: bytes(signature, "signature")? };
+                SignedCheckpoint { content, key, signature: decode_hex(signature, "signature")? };
             found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
             Ok::<_, LakeError>(())
         };
-        self.each(&format!("{CHECKPOINT} {condition} LIMIT 1"), take).await?;
+        self.for_each_row(&format!("{CHECKPOINT} {condition} LIMIT 1"), take).await?;
         Ok(found)
     }
 
     /// Returns the proof for records removed by retention, if any were removed.
-    pub async fn retired(&self) -> Result<Option<Retirement>> {
-        if self.one("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
+    pub async fn retention_proof(&self) -> Result<Option<Retirement>> {
+        if self.query_number("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
             return Ok(None);
         }
         let mut found = None;
         let take = |row: &SimpleQueryRow| {
-            let proof = bytes(text(row, "proof")?, "proof")?;
-            found = Some(SignedRetirement::decode(&proof).map_err(|_| strange("proof"))?);
+            let proof = decode_hex(required_text(row, "proof")?, "proof")?;
+            found = Some(SignedRetirement::decode(&proof).map_err(|_| column_error("proof"))?);
             Ok::<_, LakeError>(())
         };
-        self.each("SELECT proof FROM retirement", take).await?;
-        let signed = found.ok_or_else(|| strange("proof for the records removed by retention"))?;
+        self.for_each_row("SELECT proof FROM retirement", take).await?;
+        let signed =
+            found.ok_or_else(|| column_error("proof for the records removed by retention"))?;
         Ok(Some(signed.content))
     }
 
     /// Returns each source's last record among the first `records`, including removed ones.
-    pub async fn heads(&self, records: u64, gone: Option<&Retirement>) -> Result<Vec<SourceHead>> {
+    pub async fn source_heads(
+        &self,
+        records: u64,
+        gone: Option<&Retirement>,
+    ) -> Result<Vec<SourceHead>> {
         let mut heads = Vec::new();
         let query = format!(
             "SELECT r.source, r.seq, r.chain FROM records r JOIN (SELECT max(lake_index) AS last FROM records WHERE lake_index < {records} GROUP BY source) l ON r.lake_index = l.last"
         );
         let take = |row: &SimpleQueryRow| {
             heads.push(SourceHead {
-                source: text(row, "source")?.to_owned(),
-                seq: number(row, "seq")?,
-                chain: ChainHash(hash(text(row, "chain")?, "chain")?),
+                source: required_text(row, "source")?.to_owned(),
+                seq: parse_u64(row, "seq")?,
+                chain: ChainHash(decode_hash(required_text(row, "chain")?, "chain")?),
             });
             Ok::<_, LakeError>(())
         };
-        self.each(&query, take).await?;
+        self.for_each_row(&query, take).await?;
         for head in gone.into_iter().flat_map(|gone| &gone.heads) {
             if !heads.iter().any(|later| later.source == head.source) {
                 heads.push(head.clone());

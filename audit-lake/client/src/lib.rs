@@ -26,7 +26,7 @@ pub type Result<T, E = LakeError> = std::result::Result<T, E>;
 /// Formats a server error as message, detail, hint and SQLSTATE, or any other error with its
 /// sources.
 #[must_use]
-pub fn explain(error: &tokio_postgres::Error) -> String {
+pub fn format_error(error: &tokio_postgres::Error) -> String {
     let Some(said) = error.as_db_error() else { return error_chain(error) };
     let more = [said.detail(), said.hint()].into_iter().flatten();
     let text = more.fold(said.message().to_owned(), |text, more| format!("{text}; {more}"));
@@ -52,8 +52,9 @@ impl LakeReader {
     }
 
     /// Returns all rows of a query.
-    pub async fn rows(&self, query: &str) -> Result<Vec<SimpleQueryRow>> {
-        let messages = self.client.simple_query(query).await.map_err(|e| LakeError(explain(&e)))?;
+    pub async fn query_rows(&self, query: &str) -> Result<Vec<SimpleQueryRow>> {
+        let messages =
+            self.client.simple_query(query).await.map_err(|e| LakeError(format_error(&e)))?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -62,12 +63,12 @@ impl LakeReader {
     }
 
     /// Streams the rows of a query to `take`.
-    pub async fn each<E: From<LakeError>>(
+    pub async fn for_each_row<E: From<LakeError>>(
         &self,
         query: &str,
         mut take: impl FnMut(&SimpleQueryRow) -> Result<(), E>,
     ) -> Result<(), E> {
-        let failed = |error: tokio_postgres::Error| LakeError(explain(&error));
+        let failed = |error: tokio_postgres::Error| LakeError(format_error(&error));
         let mut answer = pin!(self.client.simple_query_raw(query).await.map_err(failed)?);
         while let Some(message) = answer.try_next().await.map_err(failed)? {
             if let SimpleQueryMessage::Row(row) = message {
@@ -78,13 +79,13 @@ impl LakeReader {
     }
 
     /// Returns the first number in the query's result, if any.
-    pub async fn one(&self, query: &str) -> Result<Option<u64>> {
+    pub async fn query_number(&self, query: &str) -> Result<Option<u64>> {
         let mut found = None;
         let take = |row: &SimpleQueryRow| {
             found = found.or(row.get(0).and_then(|number| number.parse().ok()));
             Ok::<_, LakeError>(())
         };
-        self.each(query, take).await?;
+        self.for_each_row(query, take).await?;
         Ok(found)
     }
 }

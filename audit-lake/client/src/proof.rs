@@ -11,7 +11,7 @@ use writ_audit::merkle::{self, verify_inclusion};
 use writ_audit::{MerkleFrontier, MerkleHash, PublicKey, SignedCheckpoint};
 use writ_evidence::merkle::MerkleTree;
 
-use crate::columns::{bytes, hash, strange, text};
+use crate::columns::{column_error, decode_hash, decode_hex, required_text};
 use crate::{LakeError, LakeReader, Result};
 
 /// The height of a cached subtree, and its number of leaves.
@@ -43,7 +43,7 @@ pub struct RecordProof {
 impl RecordProof {
     /// Returns the record's leaf hash.
     #[must_use]
-    pub fn leaf(&self) -> MerkleHash {
+    pub fn leaf_hash(&self) -> MerkleHash {
         merkle::leaf(&self.record)
     }
 
@@ -51,8 +51,14 @@ impl RecordProof {
     pub fn verify(&self) -> Result<()> {
         let checkpoint =
             self.checkpoint.verify(&[self.key]).map_err(|e| LakeError(e.to_string()))?;
-        verify_inclusion(self.leaf(), self.index, checkpoint.tree_size, &self.path, checkpoint.root)
-            .map_err(|error| LakeError(error.to_string()))
+        verify_inclusion(
+            self.leaf_hash(),
+            self.index,
+            checkpoint.tree_size,
+            &self.path,
+            checkpoint.root,
+        )
+        .map_err(|error| LakeError(error.to_string()))
     }
 }
 
@@ -61,37 +67,40 @@ impl LakeReader {
     /// yet. A call that is cancelled keeps its progress in `cache`.
     pub async fn prove(&self, index: u64, cache: &SubtreeCache) -> Result<Option<RecordProof>> {
         let covering = format!("WHERE tree_size > {index} ORDER BY number");
-        let Some((mut checkpoint, key)) = self.checkpoint(&covering).await? else {
+        let Some((mut checkpoint, key)) = self.find_checkpoint(&covering).await? else {
             return Ok(None);
         };
-        let key = key.and_then(|key| key.parse().ok()).ok_or_else(|| strange("public_key"))?;
-        let (size, retired) = (checkpoint.content.tree_size, self.retired().await?);
-        checkpoint.content.heads = self.heads(size, retired.as_ref()).await?;
+        let key = key.and_then(|key| key.parse().ok()).ok_or_else(|| column_error("public_key"))?;
+        let (size, retired) = (checkpoint.content.tree_size, self.retention_proof().await?);
+        checkpoint.content.heads = self.source_heads(size, retired.as_ref()).await?;
         let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
-        let removed = removed.map_err(|_| strange("proof"))?.unwrap_or_default();
-        let rows =
-            self.rows(&format!("SELECT record FROM records WHERE lake_index = {index}")).await?;
-        let record =
-            bytes(text(rows.first().ok_or_else(|| strange("record"))?, "record")?, "record")?;
-        let path = self.path((index, size), &removed, cache).await?;
+        let removed = removed.map_err(|_| column_error("proof"))?.unwrap_or_default();
+        let rows = self
+            .query_rows(&format!("SELECT record FROM records WHERE lake_index = {index}"))
+            .await?;
+        let record = decode_hex(
+            required_text(rows.first().ok_or_else(|| column_error("record"))?, "record")?,
+            "record",
+        )?;
+        let path = self.inclusion_path((index, size), &removed, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
             // The cache is outdated if the lake was restored from a copy.
             cache.0.lock().clear();
-            proof.path = self.path((index, size), &removed, cache).await?;
+            proof.path = self.inclusion_path((index, size), &removed, cache).await?;
         }
         Ok(Some(proof))
     }
 
     /// Returns the path of leaf `index` in the tree of `size` leaves.
-    async fn path(
+    async fn inclusion_path(
         &self,
         (index, size): (u64, u64),
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
         let mut tree = MerkleTree::proving([index].into());
-        let misaligned = || strange("proof");
+        let misaligned = || column_error("proof");
         for (_, level, root) in removed.subtrees() {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
@@ -106,7 +115,7 @@ impl LakeReader {
             }
             let last = block + if is_aligned { BLOCKS_PER_QUERY } else { 1 };
             let end = (block + 1..last).find(|next| cached(*next).is_some()).unwrap_or(last);
-            let leaves = self.leaves(from, size.min(end * BLOCK_LEAVES)).await?;
+            let leaves = self.fetch_leaf_hashes(from, size.min(end * BLOCK_LEAVES)).await?;
             for (block, leaves) in (block..).zip(leaves.chunks(BLOCK_LEAVES as usize)) {
                 if leaves.len() as u64 == BLOCK_LEAVES {
                     cache.0.lock().insert(block, merkle::root(leaves));
@@ -117,16 +126,16 @@ impl LakeReader {
         Ok(tree.proofs().pop().ok_or_else(misaligned)?.path)
     }
 
-    async fn leaves(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {
+    async fn fetch_leaf_hashes(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {
         let mut leaves = Vec::new();
         let take = |row: &SimpleQueryRow| {
-            leaves.push(MerkleHash(hash(text(row, "leaf")?, "leaf")?));
+            leaves.push(MerkleHash(decode_hash(required_text(row, "leaf")?, "leaf")?));
             Ok::<_, LakeError>(())
         };
         let query = format!(
             "SELECT leaf FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
         );
-        self.each(&query, take).await?;
+        self.for_each_row(&query, take).await?;
         match leaves.len() as u64 == to - from {
             true => Ok(leaves),
             false => Err(LakeError(format!(

@@ -139,7 +139,7 @@ impl QueryRows {
 
 async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
     let messages =
-        client.simple_query(query).await.map_err(|e| Failure::no(pg_client::explain(&e)))?;
+        client.simple_query(query).await.map_err(|e| Failure::no(pg_client::format_error(&e)))?;
     let mut titles = Vec::new();
     let mut rows = Vec::new();
     for message in messages {

@@ -325,7 +325,7 @@ impl<'a> PrivatePostgres<'a> {
 }
 
 fn sql(error: &tokio_postgres::Error) -> Failure {
-    Failure::no(format!("the sample database: {}", pg_client::explain(error)))
+    Failure::no(format!("the sample database: {}", pg_client::format_error(error)))
 }
 
 #[cfg(test)]

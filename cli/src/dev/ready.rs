@@ -73,7 +73,7 @@ pub(super) async fn classified(mut admin: AdminClient, database: String) -> Resu
 /// Succeeds if `target` executes a statement.
 pub(super) async fn answers(target: &PgTarget, role: PeerRole) -> Result<()> {
     let client = pg_client::connect(target, role).await?;
-    client.simple_query("SELECT 1").await.map_err(|e| Failure::no(pg_client::explain(&e)))?;
+    client.simple_query("SELECT 1").await.map_err(|e| Failure::no(pg_client::format_error(&e)))?;
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::config::SslMode;
 use tokio_util::task::AbortOnDropHandle;
-use writ_lake_client::{LakeReader, RustlsConnector, columns, explain};
+use writ_lake_client::{LakeReader, RustlsConnector, columns, format_error};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
@@ -48,7 +48,7 @@ impl LakeRow {
 
     /// Returns a time in microseconds since the Unix epoch.
     pub(crate) fn time(&self, column: &str) -> Option<i64> {
-        columns::time(&self.0, column).ok().map(|at| at.0)
+        columns::parse_timestamp(&self.0, column).ok().map(|at| at.0)
     }
 }
 
@@ -119,10 +119,10 @@ impl SignedInUser {
         config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
         config.user(&self.principal.id).password(&login.token).application_name("writ console");
         let (client, socket) =
-            config.connect(tls).await.map_err(|error| PageError::lake(explain(&error)))?;
+            config.connect(tls).await.map_err(|error| PageError::lake(format_error(&error)))?;
         let (reader, socket) =
             (LakeReader::new(client), AbortOnDropHandle::new(tokio::spawn(socket)));
-        let rows = reader.rows("SELECT session_scope()").await.map_err(PageError::lake)?;
+        let rows = reader.query_rows("SELECT session_scope()").await.map_err(PageError::lake)?;
         Ok(LakeConnection {
             scope: rows.first().and_then(|row| row.get(0)).map(str::to_owned),
             groups: self.principal.groups.clone(),
@@ -158,7 +158,8 @@ impl LakeSession {
     }
 
     pub(crate) async fn rows(&mut self, query: String) -> PageResult<Vec<LakeRow>> {
-        let rows = self.with(|reader| Box::pin(async move { reader.rows(&query).await })).await?;
+        let rows =
+            self.with(|reader| Box::pin(async move { reader.query_rows(&query).await })).await?;
         Ok(rows.into_iter().map(LakeRow).collect())
     }
 

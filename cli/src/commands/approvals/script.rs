@@ -89,7 +89,7 @@ pub(super) async fn submit(
     }
     let mut words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
     let id = words.find_map(|word| word.strip_prefix("request="));
-    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::no(pg_client::explain(&answer)))
+    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::no(pg_client::format_error(&answer)))
 }
 
 /// Waits until a request is no longer pending.

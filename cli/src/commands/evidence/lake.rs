@@ -12,7 +12,9 @@ use writ_evidence::{
     Anchor, CheckpointRange, Evidence, ExportOptions, Moment, PackWriter, StoredRecord,
 };
 use writ_lake_client::LakeReader;
-use writ_lake_client::columns::{bytes, hash, number, strange, text, time};
+use writ_lake_client::columns::{
+    column_error, decode_hash, decode_hex, parse_timestamp, parse_u64, required_text,
+};
 
 use super::directory::StagingDirectory;
 use crate::args::LakeAddress;
@@ -39,25 +41,28 @@ pub(super) struct EvidenceReader {
 
 /// Converts a row to a record. The lake redacts events that contain database addresses.
 fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
-    let (index, leaf) = (number(row, "lake_index")?, MerkleHash(hash(text(row, "leaf")?, "leaf")?));
+    let (index, leaf) = (
+        parse_u64(row, "lake_index")?,
+        MerkleHash(decode_hash(required_text(row, "leaf")?, "leaf")?),
+    );
     let given = |column: &str| row.try_get(column).ok().flatten();
     if let Some(record) = given("record") {
-        return Ok(StoredRecord { index, leaf, bytes: Some(bytes(record, "record")?) });
+        return Ok(StoredRecord { index, leaf, bytes: Some(decode_hex(record, "record")?) });
     }
     let Some(payload) = given("payload") else {
         return Ok(StoredRecord { index, leaf, bytes: None });
     };
     let event = ControlEvent {
-        event_seq: number(row, "event_seq")?,
-        kind: text(row, "event_kind")?.to_owned(),
-        actor: text(row, "actor")?.to_owned(),
+        event_seq: parse_u64(row, "event_seq")?,
+        kind: required_text(row, "event_kind")?.to_owned(),
+        actor: required_text(row, "actor")?.to_owned(),
         payload: payload.to_owned(),
-        hash: hash(text(row, "event_hash")?, "event_hash")?,
+        hash: decode_hash(required_text(row, "event_hash")?, "event_hash")?,
     };
     let record = Record {
-        source: text(row, "source")?.to_owned(),
-        seq: number(row, "seq")?,
-        at: time(row, "at")?,
+        source: required_text(row, "source")?.to_owned(),
+        seq: parse_u64(row, "seq")?,
+        at: parse_timestamp(row, "at")?,
         body: RecordBody::ControlEvent(event),
     };
     Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes()) })
@@ -86,7 +91,7 @@ impl EvidenceReader {
             user = row.get(0).map(str::to_owned);
             Ok::<_, Failure>(())
         };
-        self.lake.each("SELECT current_user", take).await?;
+        self.lake.for_each_row("SELECT current_user", take).await?;
         Ok(user)
     }
 
@@ -95,11 +100,11 @@ impl EvidenceReader {
         let purpose = self.purpose.replace('\'', "''");
         // The lake logs this query with the user's name.
         let count = format!("SELECT max(lake_index) + 1, '{purpose}' AS purpose FROM records");
-        let records = self.lake.one(&count).await?.unwrap_or(0);
+        let records = self.lake.query_number(&count).await?.unwrap_or(0);
         // This query is itself logged, so a new checkpoint will follow.
         let signed = format!("SELECT max(tree_size) FROM checkpoints WHERE time >= '{end}'");
         let begun = Instant::now();
-        while self.lake.one(&signed).await?.unwrap_or(0) < records {
+        while self.lake.query_number(&signed).await?.unwrap_or(0) < records {
             if begun.elapsed() > SIGNED_WITHIN {
                 return Err(Failure::no(
                     "timed out waiting for a signed checkpoint; only members of `auditors` and `admins` may read checkpoints",
@@ -113,7 +118,7 @@ impl EvidenceReader {
     /// Returns an anchor for the latest checkpoint.
     pub(super) async fn anchor(&self) -> Result<Anchor> {
         self.signed(Moment::at(0)).await?;
-        let newest = self.lake.checkpoint("ORDER BY number DESC").await?;
+        let newest = self.lake.find_checkpoint("ORDER BY number DESC").await?;
         let (signed, _) = newest.ok_or_else(|| Failure::no("the lake has no records"))?;
         Ok(Anchor::of(&signed.content, &signed.key))
     }
@@ -121,17 +126,17 @@ impl EvidenceReader {
     /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
     pub(super) async fn seals(&self, period: &Period) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.signed(period.period_end).await?;
-        let retired = self.lake.retired().await?;
+        let retired = self.lake.retention_proof().await?;
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
-        let gone = gone.map_err(|_| strange("proof"))?.unwrap_or_default();
+        let gone = gone.map_err(|_| column_error("proof"))?.unwrap_or_default();
         let before = period.period_start.plus(-BEFORE_US);
         let after = period.period_end.plus(AFTER_US);
         let left = format!("tree_size >= {}", gone.size());
         let first = format!("WHERE time < '{before}' AND {left} ORDER BY number DESC");
-        let first = self.lake.checkpoint(&first).await?;
+        let first = self.lake.find_checkpoint(&first).await?;
         if first.is_none() && gone.size() > 0 {
-            let next = self.lake.checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
+            let next = self.lake.find_checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
             let since = next.map_or_else(String::new, |(next, _)| {
                 format!("; the log is complete from {}", Moment::from(next.content.at).short())
             });
@@ -141,20 +146,21 @@ impl EvidenceReader {
         }
         let last = match self
             .lake
-            .checkpoint(&format!("WHERE time >= '{after}' ORDER BY number"))
+            .find_checkpoint(&format!("WHERE time >= '{after}' ORDER BY number"))
             .await?
         {
-            None => self.lake.checkpoint("ORDER BY number DESC").await?,
+            None => self.lake.find_checkpoint("ORDER BY number DESC").await?,
             last => last,
         };
         let (mut last, key) = last.ok_or_else(|| Failure::no("the lake has no records"))?;
-        last.content.heads = self.lake.heads(last.content.tree_size, retired.as_ref()).await?;
+        last.content.heads =
+            self.lake.source_heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
         if let Some(first) = &mut first {
             first.content.heads =
-                self.lake.heads(first.content.tree_size, retired.as_ref()).await?;
+                self.lake.source_heads(first.content.tree_size, retired.as_ref()).await?;
         }
-        let key = key.map(|key| key.parse().map_err(|_| strange("public_key"))).transpose()?;
+        let key = key.map(|key| key.parse().map_err(|_| column_error("public_key"))).transpose()?;
         Ok((CheckpointRange { first, last, key }, gone))
     }
 
@@ -182,7 +188,7 @@ impl EvidenceReader {
                  CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
                  FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
             );
-            self.lake.each(&query, |row| pack.push(stored(row)?).map_err(failed)).await?;
+            self.lake.for_each_row(&query, |row| pack.push(stored(row)?).map_err(failed)).await?;
             from = to;
             if said.elapsed() >= SAID_EVERY {
                 said = Instant::now();

@@ -95,14 +95,14 @@ impl RecordedTraffic {
             positions.join(", "),
         );
         let groups: Vec<StatementGroup> =
-            lake.rows(&query).await?.into_iter().map(StatementGroup).collect();
+            lake.query_rows(&query).await?.into_iter().map(StatementGroup).collect();
         let wanted: BTreeSet<&str> = groups.iter().map(|it| it.text("facts")).collect();
         let query = format!(
             "SELECT facts, content FROM facts WHERE {}",
             since("last_at", DurationMs(period.0.saturating_add(FACTS_AGE_MAX.0)))
         );
         let mut facts = HashMap::new();
-        lake.each(&query, |row| {
+        lake.for_each_row(&query, |row| {
             let key = row.get(0).filter(|key| wanted.contains(key));
             facts.extend(key.and_then(|key| Some((key.to_owned(), parse(row.get(1)?)?))));
             Ok::<_, Failure>(())

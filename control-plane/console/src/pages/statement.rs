@@ -254,7 +254,7 @@ pub(crate) async fn download_proof(
     let document = json!({
         "index": index,
         "record": hex::encode(&proof.record),
-        "leaf": proof.leaf().to_string(),
+        "leaf": proof.leaf_hash().to_string(),
         "path": proof.path.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "tree_size": proof.checkpoint.content.tree_size,
         "root": proof.checkpoint.content.root.to_string(),
