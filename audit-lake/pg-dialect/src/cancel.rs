@@ -12,7 +12,7 @@ use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, Ex
 use datafusion::error::Result;
 use datafusion::execution::session_state::SessionState;
 
-use super::error::{ENDED, fault, unsupported};
+use super::error::{ENDED, pg_error, unsupported};
 
 /// A statement's cancellation flag. It is stored in the session's options, the only session state
 /// that functions receive.
@@ -21,14 +21,14 @@ pub struct CancelFlag(Arc<AtomicBool>);
 
 impl CancelFlag {
     /// Installs this flag for everything that is planned with `state` from now on.
-    pub fn of(&self, state: &mut SessionState) {
+    pub fn install(&self, state: &mut SessionState) {
         state.config_mut().options_mut().extensions.insert(self.clone());
         // Functions receive a snapshot of the options, taken by this call.
         state.mark_start_execution();
     }
 
     /// Returns the flag in `options` or, if there is none, a flag that is never set.
-    pub(super) fn within(options: &ConfigOptions) -> Self {
+    pub(super) fn from_options(options: &ConfigOptions) -> Self {
         options.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
@@ -39,7 +39,7 @@ impl CancelFlag {
 
     pub(crate) fn check(&self) -> Result<()> {
         match self.0.load(Ordering::Relaxed) {
-            true => Err(fault(ENDED, "canceling statement")),
+            true => Err(pg_error(ENDED, "canceling statement")),
             false => Ok(()),
         }
     }

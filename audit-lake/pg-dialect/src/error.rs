@@ -53,7 +53,7 @@ pub struct PgError {
 }
 
 /// Creates an error with this SQLSTATE, which DataFusion propagates unchanged.
-pub fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
+pub fn pg_error(state: SqlState, text: impl Into<String>) -> DataFusionError {
     DataFusionError::External(Box::new(PgError { state, text: text.into() }))
 }
 
@@ -64,25 +64,25 @@ pub fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFu
 
 /// Creates the error for a PostgreSQL feature that the lake cannot reproduce.
 pub fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
-    fault(NOT_SUPPORTED, format!("the lake does not support {what}"))
+    pg_error(NOT_SUPPORTED, format!("the lake does not support {what}"))
 }
 
 /// Quotes a value for an error message, truncating it if it is long.
-pub fn quoted(text: &str) -> String {
+pub fn quote_value(text: &str) -> String {
     let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
 }
 
 impl PgError {
     /// Converts a DataFusion error, which may wrap a `PgError`, to the error that the client sees.
-    pub fn of(error: &DataFusionError) -> Self {
+    pub fn from_datafusion(error: &DataFusionError) -> Self {
         let root = error.find_root();
         if let DataFusionError::External(cause) = root
             && let Some(own) = cause.downcast_ref::<Self>()
         {
             return own.clone();
         }
-        let text = super::unmarked(&root.message());
+        let text = super::strip_name_suffixes(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
             return Self { state: DISK_FULL, text: text.to_owned() };
@@ -97,7 +97,7 @@ impl PgError {
             .into_iter()
             .filter(|_| is_about_names);
         let text = noise.fold(text, |text, noise| text.replace(noise, ""));
-        match state_of(root, &text) {
+        match infer_sqlstate(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
@@ -112,7 +112,7 @@ impl PgError {
     }
 }
 
-fn state_of(error: &DataFusionError, text: &str) -> SqlState {
+fn infer_sqlstate(error: &DataFusionError, text: &str) -> SqlState {
     match error {
         DataFusionError::SQL(..) => SYNTAX_ERROR,
         DataFusionError::SchemaError(error, _) => match **error {
@@ -120,7 +120,7 @@ fn state_of(error: &DataFusionError, text: &str) -> SqlState {
             SchemaError::AmbiguousReference { .. } => AMBIGUOUS_COLUMN,
             _ => WRONG_STATEMENT,
         },
-        DataFusionError::Plan(_) => of_plan(text),
+        DataFusionError::Plan(_) => plan_error_sqlstate(text),
         DataFusionError::NotImplemented(_) => NOT_SUPPORTED,
         DataFusionError::ResourcesExhausted(_) => OUT_OF_MEMORY,
         DataFusionError::Execution(_) if text.contains("more than one row") => SEVERAL_ROWS,
@@ -141,7 +141,7 @@ fn state_of(error: &DataFusionError, text: &str) -> SqlState {
 
 /// Infers the SQLSTATE of a planning error from its message, because DataFusion provides no error
 /// code.
-fn of_plan(text: &str) -> SqlState {
+fn plan_error_sqlstate(text: &str) -> SqlState {
     let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
         UNDEFINED_FUNCTION

@@ -35,7 +35,7 @@ use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
 pub use grammar::BoundedDialect;
 use serde::{Deserialize, Serialize};
-pub use syntax::read_only;
+pub use syntax::read_only_error;
 use typing::TypeResolver;
 use values::{PgTimeZone, PgType, PgValue};
 
@@ -49,12 +49,12 @@ pub const MARK: char = '\u{1f}';
 const NAME_BYTES_MAX: usize = 63;
 
 /// Returns a column name as the client sees it: without its suffix, and truncated.
-fn shown(name: &str) -> &str {
+fn display_name(name: &str) -> &str {
     &name[..name.find(MARK).unwrap_or(name.len()).min(name.floor_char_boundary(NAME_BYTES_MAX))]
 }
 
 /// Removes the internal name suffixes from a DataFusion message.
-pub fn unmarked(text: &str) -> String {
+pub fn strip_name_suffixes(text: &str) -> String {
     let mut parts = text.split(MARK);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -134,12 +134,14 @@ impl PlannedQuery {
         let fields = self.plan.schema().fields();
         fields
             .iter()
-            .map(|field| (shown(field.name()).to_owned(), PgType::of(field.data_type())))
+            .map(|field| {
+                (display_name(field.name()).to_owned(), PgType::from_arrow(field.data_type()))
+            })
             .collect()
     }
 
     /// Wraps the plan in `EXPLAIN`, or in `EXPLAIN ANALYZE` if `analyze` is set.
-    pub fn explained(self, verbose: bool, analyze: bool) -> Result<Self> {
+    pub fn into_explain(self, verbose: bool, analyze: bool) -> Result<Self> {
         let plan = LogicalPlanBuilder::from(self.plan).explain(verbose, analyze)?.build()?;
         Ok(Self { plan, changes: Vec::new(), ..self })
     }
@@ -159,9 +161,13 @@ pub fn plan(
             .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
             .with_relation_planners(vec![Arc::<TypeResolver>::clone(&typing)]);
         let mut state = builder.build();
-        datafusion::execution::FunctionRegistry::register_udf(&mut state, typing::arguments())?;
+        datafusion::execution::FunctionRegistry::register_udf(
+            &mut state,
+            typing::placeholder_udf(),
+        )?;
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
-        let plan = subqueries::joined(state.statement_to_plan(statement).await?, &typing)?;
+        let plan =
+            subqueries::rewrite_as_joins(state.statement_to_plan(statement).await?, &typing)?;
         // The syntax tree was already checked for writes. This is DataFusion's own check of the
         // plan.
         SQLOptions::new()
@@ -169,17 +175,17 @@ pub fn plan(
             .with_allow_dml(false)
             .with_allow_statements(false)
             .verify_plan(&plan)?;
-        Ok(typing.planned(plan))
+        Ok(typing.finish_plan(plan))
     })
 }
 
 /// Returns true if `holds` is true for `expr` or any of its subexpressions.
-fn has(expr: &Expr, holds: impl Fn(&Expr) -> bool) -> bool {
+fn any_subexpr(expr: &Expr, holds: impl Fn(&Expr) -> bool) -> bool {
     datafusion::common::tree_node::TreeNode::exists(expr, |part| Ok(holds(part))).unwrap_or(true)
 }
 
 /// Returns the current time in microseconds since the Unix epoch.
-pub fn now() -> i64 {
+pub fn now_micros() -> i64 {
     let since =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)

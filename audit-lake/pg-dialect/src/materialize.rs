@@ -40,11 +40,11 @@ pub(crate) struct MaterializedRows(Arc<OnceCell<(Vec<RecordBatch>, MemoryReserva
 
 impl MaterializedRows {
     /// Returns a plan that yields the rows, and computes them from `input` on first use.
-    pub(crate) fn of(self, input: LogicalPlan) -> LogicalPlan {
-        LogicalPlan::Extension(Extension { node: Arc::new(MaterializeNode { input, once: self }) })
+    pub(crate) fn wrap_plan(self, input: LogicalPlan) -> LogicalPlan {
+        LogicalPlan::Extension(Extension { node: Arc::new(MaterializeNode { input, cache: self }) })
     }
 
-    async fn rows(
+    async fn get_or_compute(
         self,
         input: Arc<dyn ExecutionPlan>,
         context: Arc<TaskContext>,
@@ -87,7 +87,7 @@ impl Hash for MaterializedRows {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct MaterializeNode {
     input: LogicalPlan,
-    once: MaterializedRows,
+    cache: MaterializedRows,
 }
 
 impl UserDefinedLogicalNodeCore for MaterializeNode {
@@ -112,12 +112,12 @@ impl UserDefinedLogicalNodeCore for MaterializeNode {
     }
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
-        Ok(Self { input: inputs.swap_remove(0), once: self.once.clone() })
+        Ok(Self { input: inputs.swap_remove(0), cache: self.cache.clone() })
     }
 }
 
 /// Returns DataFusion's physical planner, extended with the materialization node.
-pub fn planner() -> DefaultPhysicalPlanner {
+pub fn extended_planner() -> DefaultPhysicalPlanner {
     DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(MaterializePlanner)])
 }
 
@@ -137,7 +137,7 @@ impl ExtensionPlanner for MaterializePlanner {
         Ok(node
             .as_any()
             .downcast_ref::<MaterializeNode>()
-            .map(|node| MaterializeExec::of(Arc::clone(&inputs[0]), node.once.clone())))
+            .map(|node| MaterializeExec::wrap_plan(Arc::clone(&inputs[0]), node.cache.clone())))
     }
 }
 
@@ -146,21 +146,24 @@ impl ExtensionPlanner for MaterializePlanner {
 #[derive(Debug)]
 pub struct MaterializeExec {
     input: Arc<dyn ExecutionPlan>,
-    once: MaterializedRows,
+    cache: MaterializedRows,
     properties: Arc<PlanProperties>,
 }
 
 impl MaterializeExec {
-    fn of(input: Arc<dyn ExecutionPlan>, once: MaterializedRows) -> Arc<dyn ExecutionPlan> {
+    fn wrap_plan(input: Arc<dyn ExecutionPlan>, once: MaterializedRows) -> Arc<dyn ExecutionPlan> {
         let (known, one) =
             (EquivalenceProperties::new(input.schema()), Partitioning::UnknownPartitioning(1));
         let properties =
             Arc::new(PlanProperties::new(known, one, EmissionType::Final, Boundedness::Bounded));
-        Arc::new(Self { input, once, properties })
+        Arc::new(Self { input, cache: once, properties })
     }
 
-    fn over(&self, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Arc<dyn ExecutionPlan> {
-        Self::of(children.swap_remove(0), self.once.clone())
+    fn rebuild_with_input(
+        &self,
+        mut children: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Arc<dyn ExecutionPlan> {
+        Self::wrap_plan(children.swap_remove(0), self.cache.clone())
     }
 }
 
@@ -188,14 +191,14 @@ impl ExecutionPlan for MaterializeExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         _: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self.over(children))
+        Ok(self.rebuild_with_input(children))
     }
 
     fn with_new_children(
         self: Arc<Self>,
         children: Vec<Arc<dyn ExecutionPlan>>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self.over(children))
+        Ok(self.rebuild_with_input(children))
     }
 
     /// Preserves the order of the input.
@@ -212,7 +215,7 @@ impl ExecutionPlan for MaterializeExec {
     }
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let all = stream::once(self.once.clone().rows(Arc::clone(&self.input), context));
+        let all = stream::once(self.cache.clone().get_or_compute(Arc::clone(&self.input), context));
         let batches = all.map_ok(|all| stream::iter(all.into_iter().map(Ok))).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }

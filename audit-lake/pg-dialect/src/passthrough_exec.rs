@@ -44,13 +44,13 @@ pub trait ExecutionStrategy: Clone + fmt::Debug + Send + Sync + 'static {
     }
 
     /// Wraps `input` in a node that executes it with this strategy.
-    fn around(self, input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    fn wrap_plan(self, input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
         let mut properties = Arc::clone(input.properties());
         if Self::IS_OPAQUE {
             let nothing = EquivalenceProperties::new(input.schema());
             properties = Arc::new(PlanProperties::clone(&properties).with_eq_properties(nothing));
         }
-        Arc::new(PassthroughExec { input, properties, way: self })
+        Arc::new(PassthroughExec { input, properties, strategy: self })
     }
 }
 
@@ -60,7 +60,7 @@ pub struct PassthroughExec<W> {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
     /// The strategy that executes the input.
-    pub way: W,
+    pub strategy: W,
 }
 
 impl<W: ExecutionStrategy> DisplayAs for PassthroughExec<W> {
@@ -115,7 +115,7 @@ impl<W: ExecutionStrategy> ExecutionPlan for PassthroughExec<W> {
             true => ChildFilterDescription::from_child(&filters, &self.input)?,
             false => ChildFilterDescription::all_unsupported(&filters),
         };
-        Ok(FilterDescription::new().with_child(offered.with_self_filters(self.way.filters())))
+        Ok(FilterDescription::new().with_child(offered.with_self_filters(self.strategy.filters())))
     }
 
     fn apply_expressions(
@@ -131,7 +131,7 @@ impl<W: ExecutionStrategy> ExecutionPlan for PassthroughExec<W> {
         _: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(match children.into_iter().next() {
-            Some(input) => self.way.clone().around(input),
+            Some(input) => self.strategy.clone().wrap_plan(input),
             None => self,
         })
     }
@@ -151,6 +151,6 @@ impl<W: ExecutionStrategy> ExecutionPlan for PassthroughExec<W> {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        self.way.run(&*self.input, partition, context)
+        self.strategy.run(&*self.input, partition, context)
     }
 }

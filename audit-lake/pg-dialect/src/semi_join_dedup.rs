@@ -32,7 +32,7 @@ pub struct SemiJoinDedup(pub Vec<usize>);
 impl SemiJoinDedup {
     /// Wraps the lookup side of a join of this kind. `read` returns the columns that the join uses
     /// from a side.
-    pub fn sides(
+    pub fn wrap_lookup_side(
         kind: JoinType,
         [left, right]: [JoinInputPlan; 2],
         read: impl Fn(JoinSide, &JoinInputPlan) -> Vec<usize>,
@@ -40,7 +40,7 @@ impl SemiJoinDedup {
         use JoinType::{LeftAnti, LeftMark, LeftSemi, RightAnti, RightMark, RightSemi};
         let thinned = |side, rows| match read(side, &rows) {
             columns if columns.is_empty() => rows,
-            columns => Self(columns).around(rows),
+            columns => Self(columns).wrap_plan(rows),
         };
         match kind {
             LeftSemi | LeftAnti | LeftMark => [left, thinned(JoinSide::Right, right)],
@@ -62,21 +62,27 @@ impl ExecutionStrategy for SemiJoinDedup {
         let (columns, mut known) = (self.0.clone(), None);
         let new = input.execute(partition, context)?.map(move |rows| {
             let rows = rows?;
-            Ok(filter_record_batch(&rows, &unknown(&rows.project(&columns)?, &mut known)?)?)
+            Ok(filter_record_batch(
+                &rows,
+                &mark_unseen_rows(&rows.project(&columns)?, &mut known)?,
+            )?)
         });
         let new = new.try_filter(|rows| ready(rows.num_rows() > 0));
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), new)))
     }
 }
 
-fn nullable(schema: &Schema) -> SchemaRef {
+fn nullable_schema(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
 /// Returns a mask of the rows that were not seen before, and adds them to `known`.
-fn unknown(rows: &RecordBatch, known: &mut Option<Box<dyn GroupValues>>) -> Result<BooleanArray> {
-    let none = || new_group_values(nullable(&rows.schema()), &GroupOrdering::None);
+fn mark_unseen_rows(
+    rows: &RecordBatch,
+    known: &mut Option<Box<dyn GroupValues>>,
+) -> Result<BooleanArray> {
+    let none = || new_group_values(nullable_schema(&rows.schema()), &GroupOrdering::None);
     let mut all = known.take().map_or_else(none, Ok)?;
     let (before, mut numbers) = (all.len(), Vec::new());
     all.intern(rows.columns(), &mut numbers)?;

@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::tokenizer::{
 use writ_model::sqlstate::{SYNTAX_ERROR, TOO_LARGE};
 
 use super::BoundedDialect;
-use super::error::fault;
+use super::error::pg_error;
 
 /// One statement of a query string.
 #[derive(Debug)]
@@ -27,23 +27,23 @@ pub struct StatementTokens<'t> {
 /// Converts a parser error into an error with a SQLSTATE.
 pub fn syntax_error(error: ParserError) -> DataFusionError {
     match error {
-        ParserError::RecursionLimitExceeded => fault(
+        ParserError::RecursionLimitExceeded => pg_error(
             TOO_LARGE,
             "the statement has too many levels of parentheses, or a syntax error deep inside them; write its parts with WITH",
         ),
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => {
-            fault(SYNTAX_ERROR, format!("syntax error: {text}"))
+            pg_error(SYNTAX_ERROR, format!("syntax error: {text}"))
         }
     }
 }
 
 /// Splits a query string into statements. If there is only one, its `text` is the whole string.
-pub fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
+pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
     let (mut pieces, mut tokens, mut begin, mut is_new_line) = (Vec::new(), Vec::new(), 0, false);
-    let mut places = places(text);
+    let mut places = char_locations(text);
     for TokenWithSpan { token, span } in
         all.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)])
     {
@@ -62,7 +62,7 @@ pub fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
                 };
                 pieces.extend(Some(piece).filter(|piece| !piece.tokens.is_empty()));
             }
-            token => add(token, &mut tokens, std::mem::take(&mut is_new_line)),
+            token => push_normalized_token(token, &mut tokens, std::mem::take(&mut is_new_line)),
         }
     }
     if let [alone] = &mut pieces[..] {
@@ -72,7 +72,7 @@ pub fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
 }
 
 /// Yields the byte offset and the tokenizer's line and column for each character.
-fn places(text: &str) -> impl Iterator<Item = (usize, Location)> {
+fn char_locations(text: &str) -> impl Iterator<Item = (usize, Location)> {
     text.char_indices().scan(Location::new(1, 1), |next, (at, letter)| {
         let behind = if letter == '\n' {
             Location::new(next.line + 1, 1)
@@ -83,7 +83,7 @@ fn places(text: &str) -> impl Iterator<Item = (usize, Location)> {
     })
 }
 
-fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
+fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
     let is = |token: Option<&Token>, words: &[Keyword]| matches!(token, Some(Token::Word(word)) if words.contains(&word.keyword));
     let words = |words: &'static str| {
         words
@@ -143,12 +143,12 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
 }
 
 /// Parses a string that holds exactly one query.
-pub fn query(text: &str) -> Result<Query> {
-    let mut pieces = pieces(text)?;
+pub fn parse_query(text: &str) -> Result<Query> {
+    let mut pieces = split_statements(text)?;
     let one = pieces
         .pop()
         .filter(|_| pieces.is_empty())
-        .ok_or_else(|| fault(SYNTAX_ERROR, "expected exactly one query"))?;
+        .ok_or_else(|| pg_error(SYNTAX_ERROR, "expected exactly one query"))?;
     let grammar = BoundedDialect::default();
     let mut parser = grammar.parser(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;
@@ -160,9 +160,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_statement_has_its_own_text() {
-        let texts =
-            |text| pieces(text).expect("tokens").iter().map(|piece| piece.text).collect::<Vec<_>>();
+    fn splitting_gives_each_statement_its_own_text() {
+        let texts = |text| {
+            split_statements(text)
+                .expect("tokens")
+                .iter()
+                .map(|piece| piece.text)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             texts("SELECT 'ü;\r\n'; ; -- a;\r\nSELECT $$;$$;\nEND"),
             ["SELECT 'ü;\r\n';", "-- a;\r\nSELECT $$;$$;", "END"]

@@ -300,7 +300,7 @@ mod tests {
                 QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
             asked.reads(
                 Vec::new(),
-                following(&writ_lake_pg_dialect::tokens::query(text).expect(text)),
+                following(&writ_lake_pg_dialect::tokens::parse_query(text).expect(text)),
             );
             state.is_new(&asked, begun + Duration::from_secs(after))
         };

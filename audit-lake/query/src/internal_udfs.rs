@@ -25,8 +25,10 @@ pub(crate) fn register(context: &SessionContext) {
 pub fn all() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
     register(&context);
-    let of_plans =
-        [leaf(), without_place(), ocsf()].map(Arc::new).into_iter().chain(DispatchUdf::both());
+    let of_plans = [leaf(), without_place(), ocsf()]
+        .map(Arc::new)
+        .into_iter()
+        .chain(DispatchUdf::plain_and_growing());
     context.state().scalar_functions().values().cloned().chain(of_plans).collect()
 }
 

@@ -269,7 +269,7 @@ impl TableProvider for LakeTableProvider {
             .partition(|file| is_narrow || file.long.rows_at_once() >= more.rows());
         let mut scans = Vec::new();
         if !short.is_empty() {
-            scans.push(BatchSizeOverride::clone(&more).around(scan.of(state, &short)?));
+            scans.push(BatchSizeOverride::clone(&more).wrap_plan(scan.of(state, &short)?));
         }
         if !long.is_empty() {
             scans.push(scan.of(state, &long)?);

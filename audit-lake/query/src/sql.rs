@@ -278,16 +278,20 @@ impl SqlEngine {
 
     /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
-        let (session, now) = (self.session().await?, writ_lake_pg_dialect::now());
+        let (session, now) = (self.session().await?, writ_lake_pg_dialect::now_micros());
         let scene = StatementContext {
             zone: PgTimeZone::UTC,
             began: (now, now),
             settings: Vec::new(),
             who: SessionIdentity::default(),
         };
-        let planned =
-            writ_lake_pg_dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new())
-                .await?;
+        let planned = writ_lake_pg_dialect::plan(
+            tokens::parse_query(sql)?,
+            session.state(),
+            scene,
+            Vec::new(),
+        )
+        .await?;
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
         let named = |batch: RecordBatch| {
             let columns = planned.columns().into_iter().zip(batch.columns());
@@ -308,7 +312,9 @@ async fn describe(context: &SessionContext) -> Result<()> {
     for name in database.schema("public").map(|public| public.table_names()).unwrap_or_default() {
         tables.insert(name.clone(), context.table_provider(name).await?.schema());
     }
-    database.register_schema(PG_CATALOG, catalog::CatalogSchemaProvider::of(tables)).map(drop)
+    database
+        .register_schema(PG_CATALOG, catalog::CatalogSchemaProvider::for_tables(tables))
+        .map(drop)
 }
 
 /// Redacts database addresses and credentials from the records. Only administrators may see them,
@@ -523,7 +529,9 @@ pub(crate) mod tests {
             engine.spill.beside(SPILL_BYTES_MAX - left);
             let session = engine.session().await.expect("a session");
             let answer = session.sql(sorted).await.expect("planned").collect().await;
-            let fault = answer.err().map(|error| writ_lake_pg_dialect::error::PgError::of(&error));
+            let fault = answer
+                .err()
+                .map(|error| writ_lake_pg_dialect::error::PgError::from_datafusion(&error));
             assert_eq!(fault.as_ref().map(|it| it.state.0), state, "{fault:?}");
         }
     }

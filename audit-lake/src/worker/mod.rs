@@ -149,7 +149,7 @@ fn build_worker(
         let until = UntilEnded::for_current_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
-                Ok(WorkerPlanRewriteEventResponse::new(until.clone().around(event.plan)))
+                Ok(WorkerPlanRewriteEventResponse::new(until.clone().wrap_plan(event.plan)))
             },
         );
         std::future::ready(

@@ -5,8 +5,8 @@ use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
 
 use super::populate::{CATALOG, PUBLIC};
 use super::{CatalogRow, PgCatalog};
-use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
-use crate::functions::in_quotes;
+use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported};
+use crate::functions::quote_ident;
 use crate::typing::type_and_modifiers;
 use crate::values::PgValue;
 
@@ -31,7 +31,7 @@ const NAMES: [(&str, &str); 14] = [
 ];
 
 /// Splits a qualified name such as `schema."Table"` into its identifiers.
-pub(crate) fn parts(name: &str) -> Result<Vec<String>> {
+pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
     let (mut parts, mut part, mut is_quoted, mut letters) =
         (Vec::new(), String::new(), false, name.trim().chars().peekable());
     while let Some(letter) = letters.next() {
@@ -51,14 +51,17 @@ pub(crate) fn parts(name: &str) -> Result<Vec<String>> {
     if is_one {
         Ok(parts)
     } else {
-        Err(fault(INVALID_VALUE, format!("string is not a valid identifier: {}", quoted(name))))
+        Err(pg_error(
+            INVALID_VALUE,
+            format!("string is not a valid identifier: {}", quote_value(name)),
+        ))
     }
 }
 
 impl PgCatalog {
     /// Returns the name of a type as `format_type` prints it.
     pub(crate) fn type_name(&self, number: i64, modifier: Option<i64>) -> String {
-        let Some(kind) = self.row("pg_type", number) else {
+        let Some(kind) = self.row_by_oid("pg_type", number) else {
             return if number == 0 { "-" } else { "???" }.to_owned();
         };
         let own = kind.text("typname");
@@ -81,7 +84,7 @@ impl PgCatalog {
 
     /// Returns true if the object is on the search path, or `None` if it does not exist.
     pub(crate) fn is_visible(&self, table: &str, number: i64) -> Option<bool> {
-        let row = self.row(table, number)?;
+        let row = self.row_by_oid(table, number)?;
         let columns = [
             "relnamespace",
             "typnamespace",
@@ -95,28 +98,32 @@ impl PgCatalog {
     }
 
     /// Returns the name that `::regclass` and the other OID alias types print for an OID.
-    pub(crate) fn name(&self, kind: &str, number: i64) -> Option<String> {
-        let of = |table, column| self.row(table, number).map(|row| in_quotes(row.text(column)));
+    pub(crate) fn oid_to_name(&self, kind: &str, number: i64) -> Option<String> {
+        let of =
+            |table, column| self.row_by_oid(table, number).map(|row| quote_ident(row.text(column)));
         match kind {
             _ if number == 0 => Some("-".to_owned()),
             "regclass" if self.is_visible("pg_class", number) == Some(false) => Some(format!(
                 "{}.{}",
-                self.name("regnamespace", self.row("pg_class", number)?.int("relnamespace"))?,
+                self.oid_to_name(
+                    "regnamespace",
+                    self.row_by_oid("pg_class", number)?.int("relnamespace")
+                )?,
                 of("pg_class", "relname")?
             )),
             "regclass" => of("pg_class", "relname"),
-            "regtype" => self.row("pg_type", number).map(|_| self.type_name(number, None)),
+            "regtype" => self.row_by_oid("pg_type", number).map(|_| self.type_name(number, None)),
             "regnamespace" => of("pg_namespace", "nspname"),
             "regproc" | "regprocedure" => self.functions.get(&number).cloned(),
             "regoper" | "regoperator" => {
-                self.row("pg_operator", number).map(|row| row.text("oprname").to_owned())
+                self.row_by_oid("pg_operator", number).map(|row| row.text("oprname").to_owned())
             }
             _ => (number == OWNER.0).then(|| OWNER.1.to_owned()),
         }
     }
 
     /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
-    pub(crate) fn number(&self, kind: &str, said: &str) -> Result<i64> {
+    pub(crate) fn resolve_oid(&self, kind: &str, said: &str) -> Result<i64> {
         if let Ok(number) = said.parse() {
             return Ok(number);
         }
@@ -124,9 +131,9 @@ impl PgCatalog {
             self.rows(table).find(|row| row.text(column) == name).map(|row| row.int("oid"))
         };
         let (found, what, state): (_, _, SqlState) = match kind {
-            "regtype" => (self.type_number(said), "type", UNDEFINED_OBJECT),
+            "regtype" => (self.type_oid(said), "type", UNDEFINED_OBJECT),
             "regclass" => {
-                let mut parts = parts(said)?;
+                let mut parts = split_qualified_name(said)?;
                 let (name, schema) = (
                     parts.pop().unwrap_or_default(),
                     parts.pop().map(|schema| named("pg_namespace", "nspname", &schema)),
@@ -145,12 +152,12 @@ impl PgCatalog {
                 )
             }
             "regnamespace" => (
-                named("pg_namespace", "nspname", &parts(said)?.concat()),
+                named("pg_namespace", "nspname", &split_qualified_name(said)?.concat()),
                 "schema",
                 SqlState("3F000"),
             ),
             "regproc" => {
-                let name = parts(said)?.pop();
+                let name = split_qualified_name(said)?.pop();
                 (
                     self.functions
                         .iter()
@@ -162,10 +169,10 @@ impl PgCatalog {
             }
             other => return Err(unsupported(format!("names as {other}"))),
         };
-        found.ok_or_else(|| fault(state, format!("{what} {} does not exist", quoted(said))))
+        found.ok_or_else(|| pg_error(state, format!("{what} {} does not exist", quote_value(said))))
     }
 
-    fn type_number(&self, said: &str) -> Option<i64> {
+    fn type_oid(&self, said: &str) -> Option<i64> {
         let (name, _) = type_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
         let item = name.trim_end_matches("[]");
         let short = NAMES
@@ -178,54 +185,57 @@ impl PgCatalog {
             .map(|row| row.int(if item == name { "oid" } else { "typarray" }))
     }
 
-    fn columns(&self, relation: i64, places: &[PgValue<'_>]) -> String {
+    fn format_column_list(&self, relation: i64, places: &[PgValue<'_>]) -> String {
         let name = |place: &PgValue<'_>| {
-            self.of("pg_attribute", relation).find(|column| column.int("attnum") == place.int())
+            self.rows_by_oid("pg_attribute", relation)
+                .find(|column| column.int("attnum") == place.int())
         };
         places
             .iter()
             .filter_map(name)
-            .map(|column| in_quotes(column.text("attname")))
+            .map(|column| quote_ident(column.text("attname")))
             .collect::<Vec<_>>()
             .join(", ")
     }
 
     /// Returns the definition of an index or, if `place` is positive, the name of that key column.
-    pub(crate) fn index(&self, number: i64, place: i64) -> Option<String> {
-        let index = self.row("pg_index", number)?;
+    pub(crate) fn index_definition(&self, number: i64, place: i64) -> Option<String> {
+        let index = self.row_by_oid("pg_index", number)?;
         let (table, keys) = (index.int("indrelid"), index.get("indkey").items());
         if let Ok(at) = usize::try_from(place - 1) {
-            return Some(self.columns(table, keys.get(at..=at).unwrap_or_default()));
+            return Some(self.format_column_list(table, keys.get(at..=at).unwrap_or_default()));
         }
         let (name, unique) = (
-            self.name("regclass", number)?,
+            self.oid_to_name("regclass", number)?,
             if index.int("indisunique") == 0 { "" } else { "UNIQUE " },
         );
         Some(format!(
             "CREATE {unique}INDEX {name} ON {} USING btree ({})",
-            self.name("regclass", table)?,
-            self.columns(table, keys)
+            self.oid_to_name("regclass", table)?,
+            self.format_column_list(table, keys)
         ))
     }
 
-    pub(crate) fn constraint(&self, number: i64) -> Option<String> {
-        let it = self.row("pg_constraint", number)?;
-        let (own, other) =
-            (self.columns(it.int("conrelid"), it.get("conkey").items()), it.int("confrelid"));
+    pub(crate) fn constraint_definition(&self, number: i64) -> Option<String> {
+        let it = self.row_by_oid("pg_constraint", number)?;
+        let (own, other) = (
+            self.format_column_list(it.int("conrelid"), it.get("conkey").items()),
+            it.int("confrelid"),
+        );
         match it.text("contype") {
             "p" => Some(format!("PRIMARY KEY ({own})")),
             "u" => Some(format!("UNIQUE ({own})")),
             "f" => Some(format!(
                 "FOREIGN KEY ({own}) REFERENCES {}({}) NOT VALID",
-                self.name("regclass", other)?,
-                self.columns(other, it.get("confkey").items())
+                self.oid_to_name("regclass", other)?,
+                self.format_column_list(other, it.get("confkey").items())
             )),
             _ => None,
         }
     }
 
-    pub(crate) fn arguments(&self, function: i64) -> Option<String> {
-        let kinds = self.row("pg_proc", function)?.get("proargtypes").items().iter();
+    pub(crate) fn format_argument_types(&self, function: i64) -> Option<String> {
+        let kinds = self.row_by_oid("pg_proc", function)?.get("proargtypes").items().iter();
         Some(kinds.map(|kind| self.type_name(kind.int(), None)).collect::<Vec<_>>().join(", "))
     }
 }

@@ -63,17 +63,18 @@ const OWN: [(&str, &str); 3] = [
     ),
 ];
 
-fn names() -> impl Iterator<Item = &'static str> {
+fn relation_names() -> impl Iterator<Item = &'static str> {
     FILLED.iter().chain(EMPTY).map(|(name, _)| *name).chain(OWN.map(|(name, _)| name))
 }
 
 /// Returns true if `pg_catalog` has a table or view with this name.
-pub(super) fn has(name: &str) -> bool {
-    names().any(|known| known == name) || view(&format!("pg_catalog.{name}")).is_some()
+pub(super) fn has_relation(name: &str) -> bool {
+    relation_names().any(|known| known == name)
+        || view_definition(&format!("pg_catalog.{name}")).is_some()
 }
 
 /// Returns the column names of a table, or `None` if the table does not exist.
-pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> {
+pub(super) fn column_names(schema: &str, table: &str) -> Result<Option<Vec<String>>> {
     let of_lake = |all: &SchemaRef| all.fields().iter().map(|it| it.name().clone()).collect();
     let own = |table: &CatalogTable| table.columns().iter().map(|(name, _)| name.clone()).collect();
     Ok(match schema {
@@ -84,7 +85,7 @@ pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> 
 }
 
 /// Returns the query that defines a view, given its schema-qualified name.
-pub(super) fn view(name: &str) -> Option<&'static str> {
+pub(super) fn view_definition(name: &str) -> Option<&'static str> {
     VIEWS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))
 }
 
@@ -107,11 +108,14 @@ impl PgCatalog {
     fn new() -> Result<Self> {
         let exported = PgCatalogStaticTables::try_new()?;
         let filled = FILLED.iter().map(|(name, table)| {
-            Ok((*name, CatalogTable::read(&table(&exported).schema(), table(&exported).data())?))
+            Ok((
+                *name,
+                CatalogTable::from_batches(&table(&exported).schema(), table(&exported).data())?,
+            ))
         });
-        let empty = EMPTY
-            .iter()
-            .map(|(name, table)| Ok((*name, CatalogTable::read(&table(&exported).schema(), &[])?)));
+        let empty = EMPTY.iter().map(|(name, table)| {
+            Ok((*name, CatalogTable::from_batches(&table(&exported).schema(), &[])?))
+        });
         let mut catalog = Self {
             tables: filled
                 .chain(empty)
@@ -123,9 +127,9 @@ impl PgCatalog {
             .rows("pg_proc")
             .map(|row| (row.int("oid"), row.text("proname").to_owned()))
             .collect();
-        catalog.give_types();
-        catalog.add_itself()?;
-        catalog.add_lake(LAKE.get().into_iter().flatten())?;
+        catalog.convert_column_types();
+        catalog.add_system_objects()?;
+        catalog.add_lake_tables(LAKE.get().into_iter().flatten())?;
         catalog.tables.values_mut().try_for_each(CatalogTable::finish)?;
         Ok(catalog)
     }
@@ -135,12 +139,16 @@ impl PgCatalog {
     }
 
     /// Returns the rows of `table` whose first column equals `number`.
-    pub(super) fn of(&self, table: &str, number: i64) -> impl Iterator<Item = CatalogRow<'_>> {
-        self.tables.get(table).into_iter().flat_map(move |table| table.of(number))
+    pub(super) fn rows_by_oid(
+        &self,
+        table: &str,
+        number: i64,
+    ) -> impl Iterator<Item = CatalogRow<'_>> {
+        self.tables.get(table).into_iter().flat_map(move |table| table.rows_by_oid(number))
     }
 
-    pub(super) fn row(&self, table: &str, number: i64) -> Option<CatalogRow<'_>> {
-        self.of(table, number).next()
+    pub(super) fn row_by_oid(&self, table: &str, number: i64) -> Option<CatalogRow<'_>> {
+        self.rows_by_oid(table, number).next()
     }
 }
 
@@ -151,7 +159,7 @@ pub struct CatalogSchemaProvider;
 impl CatalogSchemaProvider {
     /// Creates the provider for a lake with these tables. Only the first call's tables are used,
     /// because all lakes have the same ones.
-    pub fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
+    pub fn for_tables(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
         LAKE.get_or_init(|| tables);
         Arc::new(Self)
     }
@@ -160,7 +168,7 @@ impl CatalogSchemaProvider {
 #[async_trait]
 impl SchemaProvider for CatalogSchemaProvider {
     fn table_names(&self) -> Vec<String> {
-        names().map(str::to_owned).collect()
+        relation_names().map(str::to_owned).collect()
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
@@ -171,6 +179,6 @@ impl SchemaProvider for CatalogSchemaProvider {
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        has(name)
+        has_relation(name)
     }
 }

@@ -34,7 +34,7 @@ const REFERENCES: [(&str, &str); 3] =
     [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
 
 /// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
-fn list(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
+fn parse_stored_array(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
     let items = said
         .text()
         .split([' ', ',', '[', ']', '{', '}', '\'', '"'])
@@ -46,12 +46,12 @@ fn list(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
 }
 
 impl PgCatalog {
-    fn table(&mut self, name: &str) -> Result<&mut CatalogTable> {
+    fn table_mut(&mut self, name: &str) -> Result<&mut CatalogTable> {
         self.tables.get_mut(name).ok_or_else(|| internal_datafusion_err!("no {name}"))
     }
 
     /// Converts array columns from strings to arrays, and function columns from names to OIDs.
-    pub(super) fn give_types(&mut self) {
+    pub(super) fn convert_column_types(&mut self) {
         let numbers: HashMap<&str, i64> =
             self.functions.iter().map(|(number, name)| (name.as_str(), *number)).collect();
         let number = |name: &PgValue<'static>| {
@@ -61,12 +61,16 @@ impl PgCatalog {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
                 if is_among(NUMBERS) {
-                    table.change(&column, PgType::Int4.list(), |said| list(said, true));
+                    table.map_column(&column, PgType::Int4.array_type(), |said| {
+                        parse_stored_array(said, true)
+                    });
                 } else if is_among(TEXTS) || column.ends_with("acl") || column.ends_with("options")
                 {
-                    table.change(&column, PgType::Text.list(), |said| list(said, false));
+                    table.map_column(&column, PgType::Text.array_type(), |said| {
+                        parse_stored_array(said, false)
+                    });
                 } else if is_among(FUNCTIONS) {
-                    table.change(&column, PgType::Oid, number);
+                    table.map_column(&column, PgType::Oid, number);
                 }
             }
         }
@@ -74,11 +78,11 @@ impl PgCatalog {
 
     /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
     /// objects that the lake does not have.
-    pub(super) fn add_itself(&mut self) -> Result<()> {
+    pub(super) fn add_system_objects(&mut self) -> Result<()> {
         for (number, name) in
             [(CATALOG, "pg_catalog"), (PUBLIC, "public"), (FIRST_OID - 2, "information_schema")]
         {
-            self.table("pg_namespace")?.add(&format!(
+            self.table_mut("pg_namespace")?.add_row(&format!(
                 "oid={number} nspname={name} nspowner={} nspacl={{=U/{}}}",
                 OWNER.0, OWNER.1
             ))?;
@@ -87,8 +91,10 @@ impl PgCatalog {
             .rows("pg_type")
             .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
             .collect();
-        for (name, number) in super::names().filter_map(|name| Some((name, *numbers.get(name)?))) {
-            let columns = self.table(name)?.columns().to_vec();
+        for (name, number) in
+            super::relation_names().filter_map(|name| Some((name, *numbers.get(name)?)))
+        {
+            let columns = self.table_mut(name)?.columns().to_vec();
             self.add_relation(
                 number,
                 &format!("relname={name} relnamespace={CATALOG} relkind=r"),
@@ -96,23 +102,25 @@ impl PgCatalog {
             )?;
             if columns.first().is_some_and(|(first, _)| first == "oid") {
                 // Tools join descriptions by it.
-                self.table(name)?.change("tableoid", PgType::Oid, |_| number.into());
+                self.table_mut(name)?.map_column("tableoid", PgType::Oid, |_| number.into());
             }
         }
         let is_of_relation = |kind: &str| {
             numbers.get(kind.trim_start_matches('_')).is_some_and(|relation| *relation != 0)
         };
-        self.table("pg_type")?.retain(|row| {
+        self.table_mut("pg_type")?.retain(|row| {
             row.int("typnamespace") == CATALOG && !is_of_relation(row.text("typname"))
         });
         // `\df` should list only functions that can be called.
-        self.table("pg_proc")?.retain(|row| {
-            functions::exists(row.text("proname")) || typing::has(row.text("proname"))
+        self.table_mut("pg_proc")?.retain(|row| {
+            functions::exists(row.text("proname"))
+                || typing::is_special_function(row.text("proname"))
         });
-        self.table("pg_language")?.retain(|row| row.int("lanispl") == 0);
+        self.table_mut("pg_language")?.retain(|row| row.int("lanispl") == 0);
         // psql 15 and 16 expect this locale column.
-        self.table("pg_collation")?.change("colliculocale", PgType::Text, |_| PgValue::Null);
-        self.table("pg_collation")?
+        self.table_mut("pg_collation")?
+            .map_column("colliculocale", PgType::Text, |_| PgValue::Null);
+        self.table_mut("pg_collation")?
             .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
         Ok(())
     }
@@ -127,15 +135,15 @@ impl PgCatalog {
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
             OWNER.0, OWNER.1
         );
-        self.table("pg_class")?
-            .add(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
+        self.table_mut("pg_class")?
+            .add_row(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
         for ((name, kind), place) in columns.iter().zip(1..) {
-            let of_type = self.row("pg_type", kind.wire().oid().into()).map(|it| {
+            let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {
                 let [number, length, collation] = ["oid", "typlen", "typcollation"].map(|column| it.int(column));
                 format!("atttypid={number} attlen={length} attcollation={collation} attstorage={} attalign={}", it.text("typstorage"), it.text("typalign"))
             });
             let all = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
-            self.table("pg_attribute")?.add(&format!(
+            self.table_mut("pg_attribute")?.add_row(&format!(
                 "attrelid={number} attname={name} attnum={place} {all} {}",
                 of_type.unwrap_or_default()
             ))?;
@@ -143,7 +151,7 @@ impl PgCatalog {
         Ok(())
     }
 
-    pub(super) fn add_lake<'t>(
+    pub(super) fn add_lake_tables<'t>(
         &mut self,
         tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
     ) -> Result<()> {
@@ -156,7 +164,7 @@ impl PgCatalog {
             let columns: Vec<_> = schema
                 .fields()
                 .iter()
-                .map(|field| (field.name().clone(), PgType::of(field.data_type())))
+                .map(|field| (field.name().clone(), PgType::from_arrow(field.data_type())))
                 .collect();
             self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
             known.insert(name.as_str(), (number, schema));
@@ -174,18 +182,18 @@ impl PgCatalog {
                 &format!("relname={table}_pkey relnamespace={PUBLIC} relkind=i relam=403"),
                 &[(column.to_owned(), PgType::Text)],
             )?;
-            self.table("pg_index")?.add(&format!(
+            self.table_mut("pg_index")?.add_row(&format!(
                 "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
             let (all, constraints) = (
                 format!("connamespace={PUBLIC} conindid={index} conislocal=t connoinherit=t"),
-                self.table("pg_constraint")?,
+                self.table_mut("pg_constraint")?,
             );
-            constraints.add(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
+            constraints.add_row(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
             for (from, _) in REFERENCES.into_iter().filter(|(_, to)| *to == table) {
                 let Some((relation, its)) = place(from, column) else { continue };
-                constraints.add(&format!(
+                constraints.add_row(&format!(
                     "{all} oid={} conname={from}_{column}_fkey contype=f conrelid={relation} conkey={{{its}}} confrelid={number} confkey={{{at}}} \
                      confupdtype=a confdeltype=a confmatchtype=s",
                     next()

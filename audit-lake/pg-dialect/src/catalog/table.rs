@@ -13,7 +13,7 @@ pub(crate) struct CatalogTable {
     columns: Vec<(String, PgType)>,
     rows: Vec<Vec<PgValue<'static>>>,
     /// Row indexes, keyed by the integer in the first column.
-    places: BTreeMap<i64, Vec<usize>>,
+    oid_index: BTreeMap<i64, Vec<usize>>,
     /// The whole table as a batch for DataFusion. Set by `finish`.
     batch: Option<RecordBatch>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct CatalogRow<'t> {
 
 impl<'t> CatalogRow<'t> {
     pub(crate) fn get(self, column: &str) -> &'t PgValue<'static> {
-        self.table.place(column).and_then(|at| self.values.get(at)).unwrap_or(&PgValue::Null)
+        self.table.column_index(column).and_then(|at| self.values.get(at)).unwrap_or(&PgValue::Null)
     }
 
     pub(crate) fn int(self, column: &str) -> i64 {
@@ -44,12 +44,12 @@ impl CatalogTable {
     pub(super) fn new(columns: &str) -> Self {
         let column = |said: &str| {
             let (name, kind) = said.split_once(':').unwrap_or((said, "text"));
-            (name.to_owned(), PgType::named(kind).unwrap_or(PgType::Text))
+            (name.to_owned(), PgType::from_name(kind).unwrap_or(PgType::Text))
         };
         Self {
             columns: columns.split_whitespace().map(column).collect(),
             rows: Vec::new(),
-            places: BTreeMap::new(),
+            oid_index: BTreeMap::new(),
             batch: None,
         }
     }
@@ -58,8 +58,8 @@ impl CatalogTable {
         &self.columns
     }
 
-    pub(super) fn read(schema: &Schema, batches: &[RecordBatch]) -> Result<Self> {
-        let kind = |field: &Field| match PgType::of(field.data_type()) {
+    pub(super) fn from_batches(schema: &Schema, batches: &[RecordBatch]) -> Result<Self> {
+        let kind = |field: &Field| match PgType::from_arrow(field.data_type()) {
             PgType::Int4 if field.metadata().contains_key(OID_ALIAS_KEY) => PgType::Oid,
             other => other,
         };
@@ -70,13 +70,13 @@ impl CatalogTable {
             let readers = batch
                 .columns()
                 .iter()
-                .map(|column| ValueReader::of(column, PgTimeZone::UTC))
+                .map(|column| ValueReader::from_array(column, PgTimeZone::UTC))
                 .collect::<Result<Vec<_>>>()?;
             for row in 0..batch.num_rows() {
                 table.push(
                     readers
                         .iter()
-                        .map(|column| Ok(column.get(row)?.owned()))
+                        .map(|column| Ok(column.get(row)?.into_owned()))
                         .collect::<Result<_>>()?,
                 );
             }
@@ -84,12 +84,15 @@ impl CatalogTable {
         Ok(table)
     }
 
-    fn place(&self, column: &str) -> Option<usize> {
+    fn column_index(&self, column: &str) -> Option<usize> {
         self.columns.iter().position(|(name, _)| name == column)
     }
 
     fn push(&mut self, row: Vec<PgValue<'static>>) {
-        self.places.entry(row.first().map_or(0, PgValue::int)).or_default().push(self.rows.len());
+        self.oid_index
+            .entry(row.first().map_or(0, PgValue::int))
+            .or_default()
+            .push(self.rows.len());
         self.rows.push(row);
     }
 
@@ -97,8 +100,8 @@ impl CatalogTable {
         self.rows.iter().map(|values| CatalogRow { table: self, values })
     }
 
-    pub(super) fn of(&self, number: i64) -> impl Iterator<Item = CatalogRow<'_>> {
-        self.places
+    pub(super) fn rows_by_oid(&self, number: i64) -> impl Iterator<Item = CatalogRow<'_>> {
+        self.oid_index
             .get(&number)
             .into_iter()
             .flatten()
@@ -107,13 +110,13 @@ impl CatalogTable {
 
     /// Changes a column's type and maps its values with `new`. A missing column is added and filled
     /// with `new(NULL)`.
-    pub(super) fn change(
+    pub(super) fn map_column(
         &mut self,
         column: &str,
         kind: PgType,
         new: impl Fn(&PgValue<'static>) -> PgValue<'static>,
     ) {
-        let at = self.place(column).unwrap_or(self.columns.len());
+        let at = self.column_index(column).unwrap_or(self.columns.len());
         self.columns.resize(self.columns.len().max(at + 1), (column.to_owned(), PgType::Unknown));
         self.columns[at].1 = kind;
         for row in &mut self.rows {
@@ -125,20 +128,21 @@ impl CatalogTable {
     pub(super) fn retain(&mut self, stays: impl Fn(CatalogRow<'_>) -> bool) {
         let kept: Vec<_> =
             self.rows().filter(|row| stays(*row)).map(|row| row.values.to_vec()).collect();
-        (self.rows, self.places) = Default::default();
+        (self.rows, self.oid_index) = Default::default();
         kept.into_iter().for_each(|row| self.push(row));
     }
 
     /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
     /// booleans are false, and other omitted columns are NULL.
-    pub(super) fn add(&mut self, said: &str) -> Result<()> {
+    pub(super) fn add_row(&mut self, said: &str) -> Result<()> {
         let unsaid = |(_, kind): &(String, PgType)| {
             PgValue::from((kind.is_number() || *kind == PgType::Bool).then_some(0))
         };
         let mut row: Vec<PgValue<'static>> = self.columns.iter().map(unsaid).collect();
         for (column, value) in said.split_whitespace().filter_map(|pair| pair.split_once('=')) {
-            if let Some(at) = self.place(column) {
-                row[at] = text::read(value, &self.columns[at].1, PgTimeZone::UTC, None)?.owned();
+            if let Some(at) = self.column_index(column) {
+                row[at] =
+                    text::parse(value, &self.columns[at].1, PgTimeZone::UTC, None)?.into_owned();
             }
         }
         self.push(row);

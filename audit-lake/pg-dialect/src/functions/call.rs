@@ -16,9 +16,9 @@ use datafusion::logical_expr::{
 };
 
 use super::patterns::CompiledRegex;
-use super::{FunctionImpl, FunctionOverload, known, time_parts};
+use super::{FunctionImpl, FunctionOverload, overload_by_name, time_parts};
 use crate::CancelFlag;
-use crate::error::{OUT_OF_MEMORY, fault};
+use crate::error::{OUT_OF_MEMORY, pg_error};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, ValueReader, ValueWriter};
 
 /// The UDF name for functions whose results are no longer than their arguments.
@@ -37,12 +37,12 @@ pub struct DispatchUdf(&'static str, Signature);
 
 impl DispatchUdf {
     /// Returns the `PLAIN` and `GROWING` UDFs, in that order.
-    pub fn both() -> [Arc<ScalarUDF>; 2] {
-        [false, true].map(udf)
+    pub fn plain_and_growing() -> [Arc<ScalarUDF>; 2] {
+        [false, true].map(dispatch_udf)
     }
 }
 
-pub(crate) fn udf(grows: bool) -> Arc<ScalarUDF> {
+pub(crate) fn dispatch_udf(grows: bool) -> Arc<ScalarUDF> {
     static BOTH: LazyLock<[Arc<ScalarUDF>; 2]> = LazyLock::new(|| {
         [PLAIN, GROWING].map(|name| {
             Arc::new(DispatchUdf(name, Signature::variadic_any(Volatility::Immutable)).into())
@@ -54,26 +54,31 @@ pub(crate) fn udf(grows: bool) -> Arc<ScalarUDF> {
 /// The function, result type and time zone that are encoded in the first argument of a call.
 pub(crate) struct CallDescriptor {
     pub(crate) function: &'static FunctionOverload,
-    pub(crate) gives: PgType,
+    pub(crate) return_type: PgType,
     pub(crate) zone: PgTimeZone,
 }
 
 impl CallDescriptor {
-    pub(crate) fn write(&self) -> String {
-        format!("{} {} {}", self.function.name, self.gives.code(), self.zone.name())
+    pub(crate) fn encode(&self) -> String {
+        format!(
+            "{} {} {}",
+            self.function.name,
+            self.return_type.code(),
+            self.zone.datafusion_name()
+        )
     }
 
     /// Decodes only the result type.
-    pub(crate) fn gives(said: &ScalarValue) -> Option<PgType> {
-        PgType::named(said.try_as_str()??.rsplit(' ').nth(1)?)
+    pub(crate) fn decode_return_type(said: &ScalarValue) -> Option<PgType> {
+        PgType::from_name(said.try_as_str()??.rsplit(' ').nth(1)?)
     }
 
-    pub(crate) fn read(said: &ScalarValue) -> Option<Self> {
+    pub(crate) fn decode(said: &ScalarValue) -> Option<Self> {
         let mut parts = said.try_as_str()??.rsplitn(3, ' ');
         Some(Self {
-            zone: PgTimeZone::of_name(parts.next()?)?,
-            gives: PgType::named(parts.next()?)?,
-            function: known(parts.next()?)?,
+            zone: PgTimeZone::from_datafusion_name(parts.next()?)?,
+            return_type: PgType::from_name(parts.next()?)?,
+            function: overload_by_name(parts.next()?)?,
         })
     }
 }
@@ -92,8 +97,11 @@ impl ScalarUDFImpl for DispatchUdf {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let gives = args.scalar_arguments.first().and_then(|said| CallDescriptor::gives((*said)?));
-        let gives = gives.map_or_else(|| self.return_type(&[]), |kind| Ok(kind.arrow()))?;
+        let gives = args
+            .scalar_arguments
+            .first()
+            .and_then(|said| CallDescriptor::decode_return_type((*said)?));
+        let gives = gives.map_or_else(|| self.return_type(&[]), |kind| Ok(kind.to_arrow()))?;
         Ok(Arc::new(Field::new(self.0, gives, true)))
     }
 
@@ -113,29 +121,30 @@ pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarVal
     let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
         return Err(unknown());
     };
-    let described = CallDescriptor::read(said).ok_or_else(unknown)?;
+    let described = CallDescriptor::decode(said).ok_or_else(unknown)?;
     let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
     if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
         && let Some(all) = first
             .try_as_str()
             .flatten()
-            .and_then(|said| time_parts::of_column(&described, said, times))
+            .and_then(|said| time_parts::eval_vectorized(&described, said, times))
     {
         return Ok(ColumnarValue::Array(all));
     }
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let reader = |value: &ColumnarValue| match value {
-        ColumnarValue::Scalar(value) => ValueReader::of(&value.to_array()?, described.zone),
-        ColumnarValue::Array(array) => ValueReader::of(array, described.zone),
+        ColumnarValue::Scalar(value) => ValueReader::from_array(&value.to_array()?, described.zone),
+        ColumnarValue::Array(array) => ValueReader::from_array(array, described.zone),
     };
     let readers = given.iter().map(reader).collect::<Result<Vec<_>>>()?;
-    let kinds: Vec<PgType> = given.iter().map(|value| PgType::of(&value.data_type())).collect();
+    let kinds: Vec<PgType> =
+        given.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
     let is_one = given.iter().all(is_constant);
     let rows = if is_one { 1 } else { call.number_rows };
     let (mut values, mut written) =
-        (vec![PgValue::Null; given.len()], ValueWriter::new(&described.gives, rows));
+        (vec![PgValue::Null; given.len()], ValueWriter::new(&described.return_type, rows));
     let (mut room, pattern) = (bytes_max, RefCell::default());
-    let stop = CancelFlag::within(&call.config_options);
+    let stop = CancelFlag::from_options(&call.config_options);
     for row in 0..rows {
         for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
             if row == 0 || !is_constant(given) {
@@ -145,18 +154,18 @@ pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarVal
         let call = CallArgs {
             values: &values,
             kinds: &kinds,
-            described: &described,
-            room,
+            descriptor: &described,
+            bytes_max: room,
             pattern: &pattern,
-            stop: &stop,
+            cancel: &stop,
         };
         let is_null = described.function.entry.is_strict && values.iter().any(PgValue::is_null);
         let value = if is_null { PgValue::Null } else { body(&call)? };
         if value.bytes().len() > VALUE_BYTES_MAX {
-            return Err(call.too_long());
+            return Err(call.too_long_error());
         }
         let bytes = written.push(&value)?;
-        call.reserve(bytes)?;
+        call.check_size(bytes)?;
         room -= bytes;
     }
     let array = written.finish()?;
@@ -171,14 +180,14 @@ pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarVal
 pub(crate) struct CallArgs<'a> {
     pub(super) values: &'a [PgValue<'a>],
     pub(super) kinds: &'a [PgType],
-    described: &'a CallDescriptor,
+    descriptor: &'a CallDescriptor,
     /// The maximum size of the result, in bytes.
-    room: usize,
+    bytes_max: usize,
     /// The compiled regular expression, cached from the previous row.
     pub(super) pattern: &'a RefCell<Option<CompiledRegex>>,
     /// The cancellation flag, which long loops must check. A result that is returned after
     /// cancellation is discarded.
-    pub(super) stop: &'a CancelFlag,
+    pub(super) cancel: &'a CancelFlag,
 }
 
 impl<'a> CallArgs<'a> {
@@ -187,7 +196,7 @@ impl<'a> CallArgs<'a> {
     }
 
     /// Returns the argument, or `None` if it is NULL.
-    pub(super) fn given(&self, at: usize) -> Option<&'a PgValue<'a>> {
+    pub(super) fn non_null(&self, at: usize) -> Option<&'a PgValue<'a>> {
         self.values.get(at).filter(|value| !value.is_null())
     }
 
@@ -225,40 +234,40 @@ impl<'a> CallArgs<'a> {
 
     /// Returns the function name without its argument types.
     pub(super) fn name(&self) -> &'a str {
-        self.described.function.name.split('(').next().unwrap_or_default()
+        self.descriptor.function.name.split('(').next().unwrap_or_default()
     }
 
-    pub(super) fn gives(&self) -> &'a PgType {
-        &self.described.gives
+    pub(super) fn return_type(&self) -> &'a PgType {
+        &self.descriptor.return_type
     }
 
     /// Returns the session's time zone.
     pub(super) fn zone(&self) -> PgTimeZone {
-        self.described.zone
+        self.descriptor.zone
     }
 
     /// Returns the zone in which to interpret an argument: the session's for `timestamptz`, and UTC
     /// for types that already hold local time.
-    pub(super) fn clocks(&self, at: usize) -> PgTimeZone {
+    pub(super) fn zone_for_arg(&self, at: usize) -> PgTimeZone {
         if *self.kind(at) == PgType::Timestamptz { self.zone() } else { PgTimeZone::UTC }
     }
 
     /// Checks that a result of `bytes` fits and that the statement was not cancelled. Call it
     /// before allocating.
-    pub(super) fn reserve(&self, bytes: usize) -> Result<()> {
-        if bytes <= self.room { self.stop.check() } else { Err(self.too_long()) }
+    pub(super) fn check_size(&self, bytes: usize) -> Result<()> {
+        if bytes <= self.bytes_max { self.cancel.check() } else { Err(self.too_long_error()) }
     }
 
-    fn too_long(&self) -> DataFusionError {
+    fn too_long_error(&self) -> DataFusionError {
         let text = format!(
             "{} produces strings or arrays that exceed the memory limit per batch of rows; use shorter values, or fewer of them in one statement",
             self.name()
         );
-        fault(OUT_OF_MEMORY, text)
+        pg_error(OUT_OF_MEMORY, text)
     }
 
     /// Collects `items` into an array. Fails if the array exceeds the size limit.
-    pub(super) fn list<T: Into<PgValue<'a>>>(
+    pub(super) fn build_array<T: Into<PgValue<'a>>>(
         &self,
         items: impl Iterator<Item = Result<T>>,
     ) -> Result<PgValue<'a>> {
@@ -266,13 +275,13 @@ impl<'a> CallArgs<'a> {
         let item = |item: Result<T>| {
             let item: PgValue<'a> = item?.into();
             bytes += size_of_val(&item) + item.bytes().len();
-            self.reserve(bytes).map(|()| item)
+            self.check_size(bytes).map(|()| item)
         };
         items.map(item).collect()
     }
 
     /// Joins `parts` with the separator `between`. Fails if the string exceeds the size limit.
-    pub(super) fn joined<T: AsRef<str>>(
+    pub(super) fn join_strings<T: AsRef<str>>(
         &self,
         parts: impl Iterator<Item = Result<T>>,
         between: &str,
@@ -280,7 +289,7 @@ impl<'a> CallArgs<'a> {
         let mut text = String::new();
         for (at, part) in parts.enumerate() {
             text.extend([if at > 0 { between } else { "" }, part?.as_ref()]);
-            self.reserve(text.len())?;
+            self.check_size(text.len())?;
         }
         Ok(text)
     }

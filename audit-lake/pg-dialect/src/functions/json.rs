@@ -3,23 +3,27 @@
 use datafusion::error::Result;
 use writ_model::sqlstate::SqlState;
 
-use super::{CallArgs, FunctionEntry, ok, rows};
-use crate::error::{INVALID_VALUE, fault, unsupported};
+use super::{CallArgs, FunctionEntry, ok, per_row};
+use crate::error::{INVALID_VALUE, pg_error, unsupported};
 use crate::values::json::ShallowJson;
 use crate::values::{Decimal, PgType, PgValue, json};
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("->(JSON, text) JSON", |a| part(a, ShallowJson::of(a.text(0))?.member(a.text(1)))),
-    rows("->>(JSON, text) text", |a| part(a, ShallowJson::of(a.text(0))?.member(a.text(1)))),
-    rows("->(JSON, int4) JSON", element),
-    rows("->>(JSON, int4) text", element),
-    rows("#>(JSON, text[]) JSON", |a| below(a, a.items(1))),
-    rows("#>>(JSON, text[]) text", |a| below(a, a.items(1))),
-    rows("JSON_extract_path(JSON, text...) JSON", |a| below(a, &a.values[1..])),
-    rows("JSON_extract_path_text(JSON, text...) text", |a| below(a, &a.values[1..])),
-    rows("bare of(jsonb) text", bare),
-    rows("rank of(jsonb) bytea", rank),
-    rows("JSON_typeof(JSON) text", |a| {
+    per_row("->(JSON, text) JSON", |a| {
+        json_or_text(a, ShallowJson::parse(a.text(0))?.member(a.text(1)))
+    }),
+    per_row("->>(JSON, text) text", |a| {
+        json_or_text(a, ShallowJson::parse(a.text(0))?.member(a.text(1)))
+    }),
+    per_row("->(JSON, int4) JSON", array_element),
+    per_row("->>(JSON, int4) text", array_element),
+    per_row("#>(JSON, text[]) JSON", |a| extract_path(a, a.items(1))),
+    per_row("#>>(JSON, text[]) text", |a| extract_path(a, a.items(1))),
+    per_row("JSON_extract_path(JSON, text...) JSON", |a| extract_path(a, &a.values[1..])),
+    per_row("JSON_extract_path_text(JSON, text...) text", |a| extract_path(a, &a.values[1..])),
+    per_row("bare of(jsonb) text", trim_number_zeros),
+    per_row("rank of(jsonb) bytea", jsonb_sort_key),
+    per_row("JSON_typeof(JSON) text", |a| {
         ok(match a.text(0).trim_ascii().bytes().next() {
             Some(b'{') => "object",
             Some(b'[') => "array",
@@ -29,36 +33,40 @@ pub(super) const ALL: &[FunctionEntry] = &[
             _ => "number",
         })
     }),
-    rows("JSON_array_length(JSON) int4", |a| ok(elements(a)?.len())),
-    rows("JSON_array_elements(JSON) JSON[]", |a| {
-        a.list(elements(a)?.into_iter().map(|element| part(a, Some(element))))
+    per_row("JSON_array_length(JSON) int4", |a| ok(array_elements(a)?.len())),
+    per_row("JSON_array_elements(JSON) JSON[]", |a| {
+        a.build_array(array_elements(a)?.into_iter().map(|element| json_or_text(a, Some(element))))
     })
     .growing(),
-    rows("JSON_array_elements_text(JSON) text[]", |a| {
-        a.list(elements(a)?.into_iter().map(|element| part(a, Some(element))))
+    per_row("JSON_array_elements_text(JSON) text[]", |a| {
+        a.build_array(array_elements(a)?.into_iter().map(|element| json_or_text(a, Some(element))))
     })
     .growing(),
-    rows("JSON_object_keys(JSON) text[]", |a| {
-        a.list(members(a)?.into_iter().map(|(name, _)| Ok(name)))
+    per_row("JSON_object_keys(JSON) text[]", |a| {
+        a.build_array(object_members(a)?.into_iter().map(|(name, _)| Ok(name)))
     })
     .growing(),
-    rows("JSON_each(JSON) JSON[]", |a| {
-        a.list(members(a)?.into_iter().map(|(_, value)| part(a, Some(value))))
+    per_row("JSON_each(JSON) JSON[]", |a| {
+        a.build_array(object_members(a)?.into_iter().map(|(_, value)| json_or_text(a, Some(value))))
     })
     .growing(),
-    rows("JSON_each_text(JSON) text[]", |a| {
-        a.list(members(a)?.into_iter().map(|(_, value)| part(a, Some(value))))
+    per_row("JSON_each_text(JSON) text[]", |a| {
+        a.build_array(object_members(a)?.into_iter().map(|(_, value)| json_or_text(a, Some(value))))
     })
     .growing(),
-    rows("to_JSON(any) JSON", |a| made(a, json::of(a.value(0), a.kind(0), a.zone())?)).growing(),
-    rows("array_to_json(list) json", |a| ok(json::of(a.value(0), a.kind(0), a.zone())?)).growing(),
-    rows("JSON_build_array(any...) JSON", |a| {
-        made(
+    per_row("to_JSON(any) JSON", |a| {
+        json_result(a, json::from_value(a.value(0), a.kind(0), a.zone())?)
+    })
+    .growing(),
+    per_row("array_to_json(list) json", |a| ok(json::from_value(a.value(0), a.kind(0), a.zone())?))
+        .growing(),
+    per_row("JSON_build_array(any...) JSON", |a| {
+        json_result(
             a,
             format!(
                 "[{}]",
-                a.joined(
-                    a.values.iter().zip(a.kinds).map(|(value, kind)| json::of(
+                a.join_strings(
+                    a.values.iter().zip(a.kinds).map(|(value, kind)| json::from_value(
                         value,
                         kind,
                         a.zone()
@@ -68,108 +76,125 @@ pub(super) const ALL: &[FunctionEntry] = &[
             ),
         )
     })
-    .with_null()
+    .non_strict()
     .growing(),
-    rows("JSON_build_object(any...) JSON", |a| built(a, ", ", " : ")).with_null().growing(),
-    rows("json of row(any...) json", |a| built(a, ",", ":")).with_null().growing(),
-    rows("JSON_agg of(list) JSON", |a| {
-        made(
+    per_row("JSON_build_object(any...) JSON", |a| build_object(a, ", ", " : "))
+        .non_strict()
+        .growing(),
+    per_row("json of row(any...) json", |a| build_object(a, ",", ":")).non_strict().growing(),
+    per_row("JSON_agg of(list) JSON", |a| {
+        json_result(
             a,
             format!(
                 "[{}]",
-                a.joined(
-                    a.items(0).iter().map(|item| json::of(item, item_kind(a, 0), a.zone())),
+                a.join_strings(
+                    a.items(0).iter().map(|item| json::from_value(
+                        item,
+                        element_type(a, 0),
+                        a.zone()
+                    )),
                     ", "
                 )?
             ),
         )
     })
     .growing(),
-    rows("JSON_object_agg of(any, any) JSON", |a| {
+    per_row("JSON_object_agg of(any, any) JSON", |a| {
         let members = a.items(0).iter().zip(a.items(1)).map(|(name, value)| {
-            member(a, (name, item_kind(a, 0)), (value, item_kind(a, 1)), " : ")
+            format_member(a, (name, element_type(a, 0)), (value, element_type(a, 1)), " : ")
         });
-        made(a, format!("{{ {} }}", a.joined(members, ", ")?))
+        json_result(a, format!("{{ {} }}", a.join_strings(members, ", ")?))
     })
     .growing(),
-    rows("jsonb_pretty(jsonb) text", |a| ok(pretty(a, a.text(0), "\n")?)).growing(),
-    rows("jsonb_strip_nulls(jsonb) jsonb", |a| made(a, without_nulls(a, a.text(0))?)).growing(),
-    rows("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
-    rows("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
-    rows("? jsonb_exists(jsonb, text) bool", |a| ok(has(&ShallowJson::of(a.text(0))?, a.text(1)))),
-    rows("?| jsonb_exists_any(jsonb, text[]) bool", |a| ok(has_each(a)?.any(|is_there| is_there))),
-    rows("?& jsonb_exists_all(jsonb, text[]) bool", |a| ok(has_each(a)?.all(|is_there| is_there))),
-    rows("||(jsonb, jsonb) jsonb", merged).growing(),
-    rows("-(jsonb, text) jsonb", |a| match ShallowJson::of(a.text(0))? {
+    per_row("jsonb_pretty(jsonb) text", |a| ok(pretty_print(a, a.text(0), "\n")?)).growing(),
+    per_row("jsonb_strip_nulls(jsonb) jsonb", |a| json_result(a, strip_nulls(a, a.text(0))?))
+        .growing(),
+    per_row("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
+    per_row("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
+    per_row("? jsonb_exists(jsonb, text) bool", |a| {
+        ok(has_key(&ShallowJson::parse(a.text(0))?, a.text(1)))
+    }),
+    per_row("?| jsonb_exists_any(jsonb, text[]) bool", |a| {
+        ok(has_each_key(a)?.any(|is_there| is_there))
+    }),
+    per_row("?& jsonb_exists_all(jsonb, text[]) bool", |a| {
+        ok(has_each_key(a)?.all(|is_there| is_there))
+    }),
+    per_row("||(jsonb, jsonb) jsonb", jsonb_concat).growing(),
+    per_row("-(jsonb, text) jsonb", |a| match ShallowJson::parse(a.text(0))? {
         ShallowJson::Object(members) => {
-            object(a, members.into_iter().filter(|(name, _)| name != a.text(1)))
+            object_from_members(a, members.into_iter().filter(|(name, _)| name != a.text(1)))
         }
-        ShallowJson::Array(all) => {
-            array(a, all.into_iter().filter(|element| *element != json::string(a.text(1))))
-        }
-        ShallowJson::Scalar(_) => Err(fault(INVALID_VALUE, "cannot delete from scalar")),
+        ShallowJson::Array(all) => array_from_elements(
+            a,
+            all.into_iter().filter(|element| *element != json::quote_string(a.text(1))),
+        ),
+        ShallowJson::Scalar(_) => Err(pg_error(INVALID_VALUE, "cannot delete from scalar")),
     }),
 ];
 
 /// Prints each member and element on its own line. `line` is a newline followed by the current
 /// indentation.
-fn pretty(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
-    a.stop.check()?;
-    let (open, close, parts): (_, _, Vec<_>) = match ShallowJson::of(value)? {
+fn pretty_print(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
+    a.cancel.check()?;
+    let (open, close, parts): (_, _, Vec<_>) = match ShallowJson::parse(value)? {
         ShallowJson::Scalar(alone) => return Ok(alone.to_owned()),
         ShallowJson::Array(all) => {
             ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect())
         }
-        ShallowJson::Object(all) => {
-            ('{', '}', all.into_iter().map(|(name, it)| (json::string(&name) + ": ", it)).collect())
-        }
+        ShallowJson::Object(all) => (
+            '{',
+            '}',
+            all.into_iter().map(|(name, it)| (json::quote_string(&name) + ": ", it)).collect(),
+        ),
     };
     let inner = format!("{line}    ");
-    let lines =
-        parts.into_iter().map(|(name, it)| Ok(format!("{inner}{name}{}", pretty(a, it, &inner)?)));
-    Ok(format!("{open}{}{line}{close}", a.joined(lines, ",")?))
+    let lines = parts
+        .into_iter()
+        .map(|(name, it)| Ok(format!("{inner}{name}{}", pretty_print(a, it, &inner)?)));
+    Ok(format!("{open}{}{line}{close}", a.join_strings(lines, ",")?))
 }
 
 /// Recursively removes object members that are null. Null array elements are kept.
-fn without_nulls(a: &CallArgs<'_>, value: &str) -> Result<String> {
-    a.stop.check()?;
-    Ok(match ShallowJson::of(value)? {
+fn strip_nulls(a: &CallArgs<'_>, value: &str) -> Result<String> {
+    a.cancel.check()?;
+    Ok(match ShallowJson::parse(value)? {
         ShallowJson::Scalar(alone) => alone.to_owned(),
         ShallowJson::Array(all) => {
-            format!("[{}]", a.joined(all.into_iter().map(|it| without_nulls(a, it)), ",")?)
+            format!("[{}]", a.join_strings(all.into_iter().map(|it| strip_nulls(a, it)), ",")?)
         }
         ShallowJson::Object(all) => {
             let known = all.into_iter().filter(|(_, it)| *it != "null");
             let members =
-                known.map(|(name, it)| Ok(json::string(&name) + ":" + &without_nulls(a, it)?));
-            format!("{{{}}}", a.joined(members, ",")?)
+                known.map(|(name, it)| Ok(json::quote_string(&name) + ":" + &strip_nulls(a, it)?));
+            format!("{{{}}}", a.join_strings(members, ",")?)
         }
     })
 }
 
 /// Returns `found` as JSON or as text, depending on the function's result type.
-fn part<'a>(a: &CallArgs<'a>, found: Option<&'a str>) -> Result<PgValue<'a>> {
-    match (found, a.gives().item().unwrap_or(a.gives())) {
-        (Some(found), PgType::Text) => ok(json::unquoted(found)?),
+fn json_or_text<'a>(a: &CallArgs<'a>, found: Option<&'a str>) -> Result<PgValue<'a>> {
+    match (found, a.return_type().element_type().unwrap_or(a.return_type())) {
+        (Some(found), PgType::Text) => ok(json::unquote(found)?),
         _ => ok(found),
     }
 }
 
 /// Returns an array element by index. `jsonb` treats a scalar as an array of one element.
-fn element<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    match ShallowJson::of(a.text(0))? {
+fn array_element<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    match ShallowJson::parse(a.text(0))? {
         ShallowJson::Scalar(alone) if *a.kind(0) == PgType::Jsonb => {
-            part(a, ShallowJson::Array(vec![alone]).element(a.int(1)))
+            json_or_text(a, ShallowJson::Array(vec![alone]).element(a.int(1)))
         }
-        json => part(a, json.element(a.int(1))),
+        json => json_or_text(a, json.element(a.int(1))),
     }
 }
 
-fn below<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
+fn extract_path<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
-        a.stop.check()?;
-        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::of).transpose()?
+        a.cancel.check()?;
+        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::parse).transpose()?
         else {
             return Ok(PgValue::Null);
         };
@@ -177,11 +202,11 @@ fn below<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
             .member(step.text())
             .or_else(|| level.element(step.text().parse::<i32>().ok()?.into()));
     }
-    part(a, found)
+    json_or_text(a, found)
 }
 
 /// Strips trailing fractional zeros from numbers, so that equal values have identical text.
-fn bare<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn trim_number_zeros<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
         (String::new(), false, false, false);
     for letter in a.text(0).chars().chain([' ']) {
@@ -198,14 +223,14 @@ fn bare<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Returns a byte string that sorts in `jsonb` order: null, strings, numbers, booleans.
-fn rank<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn jsonb_sort_key<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
     ok(match (text.bytes().next(), text.parse::<f64>()) {
         (Some(b'{' | b'['), _) => {
             return Err(unsupported("ORDER BY of objects and arrays in jsonb; write ::text"));
         }
         (Some(b'n'), _) => vec![0],
-        (Some(b'"'), _) => [&[1], json::unquoted(text)?.unwrap_or_default().as_bytes()].concat(),
+        (Some(b'"'), _) => [&[1], json::unquote(text)?.unwrap_or_default().as_bytes()].concat(),
         (_, Ok(number)) => {
             let bits = if number < 0.0 { !number.to_bits() } else { number.to_bits() | 1 << 63 };
             [&[2], &bits.to_be_bytes()[..]].concat()
@@ -214,109 +239,116 @@ fn rank<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     })
 }
 
-fn elements<'a>(a: &CallArgs<'a>) -> Result<Vec<&'a str>> {
-    match ShallowJson::of(a.text(0))? {
+fn array_elements<'a>(a: &CallArgs<'a>) -> Result<Vec<&'a str>> {
+    match ShallowJson::parse(a.text(0))? {
         ShallowJson::Array(elements) => Ok(elements),
-        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-array", a.name()))),
+        _ => Err(pg_error(INVALID_VALUE, format!("cannot call {} on a non-array", a.name()))),
     }
 }
 
-fn members<'a>(a: &CallArgs<'a>) -> Result<Vec<(String, &'a str)>> {
-    match ShallowJson::of(a.text(0))? {
+fn object_members<'a>(a: &CallArgs<'a>) -> Result<Vec<(String, &'a str)>> {
+    match ShallowJson::parse(a.text(0))? {
         ShallowJson::Object(members) => Ok(members),
-        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-object", a.name()))),
+        _ => Err(pg_error(INVALID_VALUE, format!("cannot call {} on a non-object", a.name()))),
     }
 }
 
-fn made<'a>(a: &CallArgs<'a>, text: String) -> Result<PgValue<'a>> {
-    ok(if *a.gives() == PgType::Jsonb { json::normal(&text)? } else { text })
+fn json_result<'a>(a: &CallArgs<'a>, text: String) -> Result<PgValue<'a>> {
+    ok(if *a.return_type() == PgType::Jsonb { json::normalize(&text)? } else { text })
 }
 
-fn item_kind<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
-    a.kind(at).item().unwrap_or(&PgType::Unknown)
+fn element_type<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
+    a.kind(at).element_type().unwrap_or(&PgType::Unknown)
 }
 
-fn member(
+fn format_member(
     a: &CallArgs<'_>,
     (name, of_name): (&PgValue<'_>, &PgType),
     (value, kind): (&PgValue<'_>, &PgType),
     colon: &str,
 ) -> Result<String> {
     if name.is_null() {
-        return Err(fault(SqlState("22004"), "null value not allowed for object key"));
+        return Err(pg_error(SqlState("22004"), "null value not allowed for object key"));
     }
     if matches!(of_name, PgType::Json | PgType::Jsonb | PgType::List(_)) {
-        return Err(fault(
+        return Err(pg_error(
             INVALID_VALUE,
             "key value must be scalar, not array, composite, or json",
         ));
     }
-    let name = json::of(name, of_name, a.zone())?;
+    let name = json::from_value(name, of_name, a.zone())?;
     Ok(format!(
         "{}{colon}{}",
-        if name.starts_with('"') { name } else { json::string(&name) },
-        json::of(value, kind, a.zone())?
+        if name.starts_with('"') { name } else { json::quote_string(&name) },
+        json::from_value(value, kind, a.zone())?
     ))
 }
 
-fn built<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
+fn build_object<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
     if !a.values.len().is_multiple_of(2) {
-        return Err(fault(INVALID_VALUE, "argument list must have even number of elements"));
+        return Err(pg_error(INVALID_VALUE, "argument list must have even number of elements"));
     }
-    let members = a
-        .values
-        .chunks(2)
-        .zip(a.kinds.chunks(2))
-        .map(|(pair, kinds)| member(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon));
-    made(a, format!("{{{}}}", a.joined(members, comma)?))
+    let members =
+        a.values.chunks(2).zip(a.kinds.chunks(2)).map(|(pair, kinds)| {
+            format_member(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon)
+        });
+    json_result(a, format!("{{{}}}", a.join_strings(members, comma)?))
 }
 
-fn object<'a, 'j>(
+fn object_from_members<'a, 'j>(
     a: &CallArgs<'a>,
     members: impl Iterator<Item = (String, &'j str)>,
 ) -> Result<PgValue<'a>> {
-    made(
+    json_result(
         a,
         format!(
             "{{{}}}",
-            a.joined(
-                members.map(|(name, value)| Ok(format!("{}:{value}", json::string(&name)))),
+            a.join_strings(
+                members.map(|(name, value)| Ok(format!("{}:{value}", json::quote_string(&name)))),
                 ","
             )?
         ),
     )
 }
 
-fn array<'a, 'j>(a: &CallArgs<'a>, elements: impl Iterator<Item = &'j str>) -> Result<PgValue<'a>> {
-    ok(format!("[{}]", a.joined(elements.map(Ok), ", ")?))
+fn array_from_elements<'a, 'j>(
+    a: &CallArgs<'a>,
+    elements: impl Iterator<Item = &'j str>,
+) -> Result<PgValue<'a>> {
+    ok(format!("[{}]", a.join_strings(elements.map(Ok), ", ")?))
 }
 
-fn merged<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn jsonb_concat<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let elements = |json, at| match json {
         ShallowJson::Array(elements) => elements,
         _ => vec![a.text(at)],
     };
-    match (ShallowJson::of(a.text(0))?, ShallowJson::of(a.text(1))?) {
+    match (ShallowJson::parse(a.text(0))?, ShallowJson::parse(a.text(1))?) {
         (ShallowJson::Object(first), ShallowJson::Object(then)) => {
-            object(a, first.into_iter().chain(then))
+            object_from_members(a, first.into_iter().chain(then))
         }
-        (first, then) => array(a, elements(first, 0).into_iter().chain(elements(then, 1))),
+        (first, then) => {
+            array_from_elements(a, elements(first, 0).into_iter().chain(elements(then, 1)))
+        }
     }
 }
 
 /// Returns true if `name` is an object key, a string element of an array, or the scalar string
 /// itself.
-fn has(json: &ShallowJson<'_>, name: &str) -> bool {
+fn has_key(json: &ShallowJson<'_>, name: &str) -> bool {
     match json {
         ShallowJson::Object(_) => json.member(name).is_some(),
-        ShallowJson::Array(elements) => elements.contains(&json::string(name).as_str()),
-        ShallowJson::Scalar(text) => *text == json::string(name),
+        ShallowJson::Array(elements) => elements.contains(&json::quote_string(name).as_str()),
+        ShallowJson::Scalar(text) => *text == json::quote_string(name),
     }
 }
 
-fn has_each<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
-    let json = ShallowJson::of(a.text(0))?;
-    Ok(a.items(1).iter().filter(|name| !name.is_null()).map(move |name| has(&json, name.text())))
+fn has_each_key<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
+    let json = ShallowJson::parse(a.text(0))?;
+    Ok(a.items(1)
+        .iter()
+        .filter(|name| !name.is_null())
+        .map(move |name| has_key(&json, name.text())))
 }
 
 /// Implements `@>`. An array can contain a bare scalar only at the top level.
@@ -329,7 +361,7 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             Result::<_>::Ok(is_there || contains(whole, part, false)?)
         })
     };
-    match (ShallowJson::of(whole)?, ShallowJson::of(part)?) {
+    match (ShallowJson::parse(whole)?, ShallowJson::parse(part)?) {
         (whole @ ShallowJson::Object(_), ShallowJson::Object(members)) => {
             members.iter().try_fold(true, |all, (name, part)| {
                 Ok(all
@@ -350,7 +382,7 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
         (ShallowJson::Scalar(one), ShallowJson::Scalar(other)) => {
             let number = |text: &str| {
                 text.starts_with(|first: char| first.is_ascii_digit() || first == '-')
-                    .then(|| Decimal::read(text).ok())
+                    .then(|| Decimal::parse(text).ok())
                     .flatten()
             };
             Ok(one == other

@@ -16,10 +16,10 @@ mod times;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-pub(super) use call::{CallArgs, CallDescriptor, udf};
+pub(super) use call::{CallArgs, CallDescriptor, dispatch_udf};
 pub use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
 use datafusion::error::Result;
-pub use strings::in_quotes;
+pub use strings::quote_ident;
 
 use super::values::{PgType, PgValue};
 
@@ -52,16 +52,16 @@ pub(super) struct FunctionEntry {
     pub(super) grows: bool,
 }
 
-const fn rows(signature: &'static str, body: RowFunction) -> FunctionEntry {
+const fn per_row(signature: &'static str, body: RowFunction) -> FunctionEntry {
     FunctionEntry { signature, body: FunctionImpl::Rows(body), is_strict: true, grows: false }
 }
 
-const fn engine(signature: &'static str, name: &'static str) -> FunctionEntry {
+const fn native(signature: &'static str, name: &'static str) -> FunctionEntry {
     FunctionEntry { signature, body: FunctionImpl::Engine(name), is_strict: true, grows: false }
 }
 
 impl FunctionEntry {
-    const fn with_null(self) -> Self {
+    const fn non_strict(self) -> Self {
         Self { is_strict: false, ..self }
     }
 
@@ -89,7 +89,7 @@ pub(super) enum SignatureType {
 }
 
 impl SignatureType {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "any" => Self::Any,
             "list" => Self::List,
@@ -99,7 +99,7 @@ impl SignatureType {
             "product" => Self::Product,
             "rounded" => Self::Rounded,
             "field" => Self::Field,
-            kind => Self::Kind(PgType::named(kind)?),
+            kind => Self::Kind(PgType::from_name(kind)?),
         })
     }
 }
@@ -108,9 +108,9 @@ impl SignatureType {
 pub(super) struct FunctionOverload {
     /// The name with the argument types, which identifies the overload in plans.
     pub(super) name: String,
-    takes: Vec<SignatureType>,
-    repeats: bool,
-    pub(super) gives: SignatureType,
+    param_types: Vec<SignatureType>,
+    is_variadic: bool,
+    pub(super) return_type: SignatureType,
     pub(super) entry: FunctionEntry,
 }
 
@@ -134,7 +134,7 @@ const TABLES: [&[FunctionEntry]; 8] = [
 static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<FunctionOverload>> = HashMap::new();
     for (name, function) in
-        TABLES.into_iter().flatten().filter_map(FunctionEntry::functions).flatten()
+        TABLES.into_iter().flatten().filter_map(FunctionEntry::expand_overloads).flatten()
     {
         all.entry(name).or_default().push(function);
     }
@@ -143,7 +143,7 @@ static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::n
 
 impl FunctionEntry {
     /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
-    fn functions(&self) -> Option<Vec<(String, FunctionOverload)>> {
+    fn expand_overloads(&self) -> Option<Vec<(String, FunctionOverload)>> {
         let signatures = match FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
             Some((family, members)) => {
                 members.iter().map(|member| self.signature.replace(family, member)).collect()
@@ -157,19 +157,19 @@ impl FunctionEntry {
             let takes = types
                 .trim_end_matches("...")
                 .split_terminator(", ")
-                .map(SignatureType::named)
+                .map(SignatureType::from_name)
                 .collect::<Option<Vec<_>>>()?;
             let is_operator = !names.starts_with(char::is_alphabetic);
             for name in names.split(if is_operator { ' ' } else { '|' }) {
                 let (takes, repeats, gives) =
-                    (takes.clone(), types.ends_with("..."), SignatureType::named(gives)?);
+                    (takes.clone(), types.ends_with("..."), SignatureType::from_name(gives)?);
                 all.push((
                     name.to_owned(),
                     FunctionOverload {
                         name: format!("{name}({types})"),
-                        takes,
-                        repeats,
-                        gives,
+                        param_types: takes,
+                        is_variadic: repeats,
+                        return_type: gives,
                         entry: *self,
                     },
                 ));
@@ -180,7 +180,7 @@ impl FunctionEntry {
 }
 
 /// Returns the names of the functions that SQL can call by name.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub fn callable_names() -> impl Iterator<Item = &'static str> {
     FUNCTIONS
         .keys()
         .map(String::as_str)
@@ -192,18 +192,20 @@ pub(super) fn exists(name: &str) -> bool {
 }
 
 /// Looks up an overload by its [`FunctionOverload::name`].
-fn known(name: &str) -> Option<&'static FunctionOverload> {
+fn overload_by_name(name: &str) -> Option<&'static FunctionOverload> {
     FUNCTIONS.get(name.split_once('(')?.0)?.iter().find(|function| function.name == name)
 }
 
 /// Returns the overload that PostgreSQL would choose for arguments of these types.
-pub(super) fn resolve(name: &str, given: &[PgType]) -> Option<&'static FunctionOverload> {
+pub(super) fn resolve_overload(name: &str, given: &[PgType]) -> Option<&'static FunctionOverload> {
     let all = FUNCTIONS.get(name)?;
     // An untyped literal is first assumed to have the type of the other operand.
     if let [PgType::Unknown, other] | [other, PgType::Unknown] = given
         && !name.starts_with(char::is_alphabetic)
         && let Some(alike) = all.iter().find(|function| {
-            function.fit(&[other.clone(), other.clone()]).is_some_and(|(exact, _)| exact == 2)
+            function
+                .match_score(&[other.clone(), other.clone()])
+                .is_some_and(|(exact, _)| exact == 2)
         })
     {
         return Some(alike);
@@ -211,35 +213,35 @@ pub(super) fn resolve(name: &str, given: &[PgType]) -> Option<&'static FunctionO
     // On a tie, the first overload wins.
     all.iter()
         .rev()
-        .filter_map(|function| Some((function.fit(given)?, function)))
+        .filter_map(|function| Some((function.match_score(given)?, function)))
         .max_by_key(|(fit, _)| *fit)
         .map(|(_, function)| function)
 }
 
 impl FunctionOverload {
     /// Returns the type of the parameter at index `at`.
-    pub(super) fn slot(&self, at: usize) -> Option<&SignatureType> {
-        self.takes.get(at).or(self.takes.last().filter(|_| self.repeats))
+    pub(super) fn param_type(&self, at: usize) -> Option<&SignatureType> {
+        self.param_types.get(at).or(self.param_types.last().filter(|_| self.is_variadic))
     }
 
     /// Scores this overload as (exact matches, preference score of the coerced arguments). Returns
     /// `None` if it does not accept the arguments.
-    fn fit(&self, given: &[PgType]) -> Option<(usize, usize)> {
-        if given.len() + usize::from(self.repeats) < self.takes.len() {
+    fn match_score(&self, given: &[PgType]) -> Option<(usize, usize)> {
+        if given.len() + usize::from(self.is_variadic) < self.param_types.len() {
             return None;
         }
         let (mut exact, mut liked) = (0, 0);
         for (at, kind) in given.iter().enumerate() {
-            match self.slot(at)? {
-                SignatureType::Kind(wanted) if kind.is_like(wanted) => exact += 1,
+            match self.param_type(at)? {
+                SignatureType::Kind(wanted) if kind.eq_ignoring_scale(wanted) => exact += 1,
                 SignatureType::Kind(wanted) if !kind.widens_to(wanted) => return None,
                 SignatureType::Kind(PgType::Text) => liked += 2,
                 SignatureType::Kind(PgType::Float8 | PgType::Timestamptz | PgType::Interval) => {
                     liked += 1
                 }
-                SignatureType::List if kind.item().is_some() => exact += 1,
+                SignatureType::List if kind.element_type().is_some() => exact += 1,
                 SignatureType::List if *kind != PgType::Unknown => return None,
-                SignatureType::Item if kind.item().is_some() => return None,
+                SignatureType::Item if kind.element_type().is_some() => return None,
                 _ => {}
             }
         }
@@ -252,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_function_is_held_against_postgresql() {
+    fn every_function_appears_in_a_postgresql_comparison_case() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/lake/answers");
         let files = std::fs::read_dir(directory).expect("the cases");
         let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
@@ -261,20 +263,20 @@ mod tests {
         let words: Vec<&str> =
             cases.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
         assert_eq!(
-            names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
+            callable_names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
             [""; 0],
             "these have no case"
         );
     }
 
     #[test]
-    fn all_signatures_can_be_read_and_none_is_there_twice() {
+    fn all_signatures_parse_and_are_unique() {
         for entry in TABLES.into_iter().flatten() {
-            assert!(entry.functions().is_some(), "{}", entry.signature);
+            assert!(entry.expand_overloads().is_some(), "{}", entry.signature);
         }
         for function in FUNCTIONS.values().flatten() {
             assert!(
-                known(&function.name).is_some_and(|found| std::ptr::eq(found, function)),
+                overload_by_name(&function.name).is_some_and(|found| std::ptr::eq(found, function)),
                 "{}",
                 function.name
             );

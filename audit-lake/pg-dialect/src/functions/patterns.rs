@@ -13,9 +13,9 @@ use regex_automata::util::captures::Captures;
 use regex_automata::{Anchored, Input, MatchKind};
 use writ_model::sqlstate::SqlState;
 
-use super::strings::count;
-use super::{CallArgs, FunctionEntry, ok, rows};
-use crate::error::{INVALID_PATTERN, INVALID_VALUE, fault, quoted, unsupported};
+use super::strings::clamp_to_usize;
+use super::{CallArgs, FunctionEntry, ok, per_row};
+use crate::error::{INVALID_PATTERN, INVALID_VALUE, pg_error, quote_value, unsupported};
 use crate::values::PgValue;
 
 /// The maximum length of a regular expression, in bytes.
@@ -41,36 +41,41 @@ const CLASSES: [(&str, &str); 13] = [
 ];
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("~ regexp_like(text, text) bool", |a| with(a, "", |it| ok(it.first.is_match(a.text(0))))),
-    rows("~*(text, text) bool", |a| with(a, "i", |it| ok(it.first.is_match(a.text(0))))),
-    rows("regexp_like(text, text, text) bool", |a| {
-        with(a, once(a, 2)?, |it| ok(it.first.is_match(a.text(0))))
+    per_row("~ regexp_like(text, text) bool", |a| {
+        with_regex(a, "", |it| ok(it.first.is_match(a.text(0))))
     }),
-    rows("like_escape(text, text) text", like_escape).growing(),
-    rows("similar_to_escape(text) text", similar).growing(),
-    rows("similar_to_escape(text, text) text", similar).growing(),
-    rows("substring(text, text) text", |a| {
-        with(a, "", |it| {
-            ok(it.all(a).next().and_then(|found| group(a, &found, found.group_len().min(2) - 1)))
+    per_row("~*(text, text) bool", |a| with_regex(a, "i", |it| ok(it.first.is_match(a.text(0))))),
+    per_row("regexp_like(text, text, text) bool", |a| {
+        with_regex(a, non_global_flags(a, 2)?, |it| ok(it.first.is_match(a.text(0))))
+    }),
+    per_row("like_escape(text, text) text", like_escape).growing(),
+    per_row("similar_to_escape(text) text", similar_to_regex).growing(),
+    per_row("similar_to_escape(text, text) text", similar_to_regex).growing(),
+    per_row("substring(text, text) text", |a| {
+        with_regex(a, "", |it| {
+            ok(it
+                .all_matches(a)
+                .next()
+                .and_then(|found| capture_group(a, &found, found.group_len().min(2) - 1)))
         })
     }),
-    rows("regexp_match(text, text) text[]", first_match).growing(),
-    rows("regexp_match(text, text, text) text[]", first_match).growing(),
-    rows("regexp_matches(text, text) text[]", matches).growing(),
-    rows("regexp_matches(text, text, text) text[]", matches).growing(),
-    rows("regexp_replace(text, text, text) text", replace).growing(),
-    rows("regexp_replace(text, text, text, text) text", replace).growing(),
-    rows("regexp_count(text, text) int4", counted),
-    rows("regexp_count(text, text, int4) int4", counted),
-    rows("regexp_count(text, text, int4, text) int4", counted),
-    rows("regexp_substr(text, text) text", nth),
-    rows("regexp_substr(text, text, int4) text", nth),
-    rows("regexp_substr(text, text, int4, int4) text", nth),
-    rows("regexp_instr(text, text) int4", nth),
-    rows("regexp_instr(text, text, int4) int4", nth),
-    rows("regexp_instr(text, text, int4, int4) int4", nth),
-    rows("regexp_split_to_array(text, text) text[]", split).growing(),
-    rows("regexp_split_to_array(text, text, text) text[]", split).growing(),
+    per_row("regexp_match(text, text) text[]", first_match).growing(),
+    per_row("regexp_match(text, text, text) text[]", first_match).growing(),
+    per_row("regexp_matches(text, text) text[]", regexp_matches).growing(),
+    per_row("regexp_matches(text, text, text) text[]", regexp_matches).growing(),
+    per_row("regexp_replace(text, text, text) text", regexp_replace).growing(),
+    per_row("regexp_replace(text, text, text, text) text", regexp_replace).growing(),
+    per_row("regexp_count(text, text) int4", regexp_count),
+    per_row("regexp_count(text, text, int4) int4", regexp_count),
+    per_row("regexp_count(text, text, int4, text) int4", regexp_count),
+    per_row("regexp_substr(text, text) text", nth_match),
+    per_row("regexp_substr(text, text, int4) text", nth_match),
+    per_row("regexp_substr(text, text, int4, int4) text", nth_match),
+    per_row("regexp_instr(text, text) int4", nth_match),
+    per_row("regexp_instr(text, text, int4) int4", nth_match),
+    per_row("regexp_instr(text, text, int4, int4) int4", nth_match),
+    per_row("regexp_split_to_array(text, text) text[]", regexp_split).growing(),
+    per_row("regexp_split_to_array(text, text, text) text[]", regexp_split).growing(),
 ];
 
 /// A compiled regular expression.
@@ -82,19 +87,19 @@ pub(crate) struct CompiledRegex {
     longest: Option<Regex>,
 }
 
-fn invalid(pattern: &str) -> datafusion::error::DataFusionError {
-    fault(INVALID_PATTERN, format!("invalid regular expression: {}", quoted(pattern)))
+fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
+    pg_error(INVALID_PATTERN, format!("invalid regular expression: {}", quote_value(pattern)))
 }
 
 impl CompiledRegex {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
-        let written = written(pattern, flags)?;
+        let written = translate_regex(pattern, flags)?;
         let build = |kind| {
             let built = Regex::builder().configure(Config::new().match_kind(kind)).build(&written);
-            let built = built.map_err(|_| invalid(pattern))?;
+            let built = built.map_err(|_| invalid_regex_error(pattern))?;
             match built.memory_usage().saturating_mul(built.captures_len()) <= SEARCH_BYTES_MAX {
                 true => Ok(built),
-                false => Err(fault(
+                false => Err(pg_error(
                     INVALID_PATTERN,
                     "regular expression is too complex; write (?:…) for groups that are not needed",
                 )),
@@ -114,16 +119,16 @@ impl CompiledRegex {
         })
     }
 
-    fn all(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
-        self.all_from(a, 0)
+    fn all_matches(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
+        self.matches_from(a, 0)
     }
 
     /// Iterates over the matches from byte offset `from`. An empty match may directly follow
     /// another match.
-    fn all_from(&self, a: &CallArgs<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
+    fn matches_from(&self, a: &CallArgs<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
         let text = a.text(0);
         std::iter::from_fn(move || {
-            a.stop.check().ok()?;
+            a.cancel.check().ok()?;
             let mut found = self.first.create_captures();
             self.first.search_captures(
                 &Input::new(text).range(Some(from).filter(|from| *from <= text.len())?..),
@@ -152,11 +157,11 @@ impl CompiledRegex {
 
 /// Validates a regular expression and translates it to the syntax of `regex_automata` and
 /// DataFusion.
-pub(crate) fn checked(pattern: &str, flags: &str) -> Result<String> {
-    CompiledRegex::new(pattern, flags).and_then(|_| written(pattern, flags))
+pub(crate) fn validate_and_translate(pattern: &str, flags: &str) -> Result<String> {
+    CompiledRegex::new(pattern, flags).and_then(|_| translate_regex(pattern, flags))
 }
 
-fn written(pattern: &str, flags: &str) -> Result<String> {
+fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(unsupported(format!(
             "regular expressions of more than {PATTERN_BYTES_MAX} bytes"
@@ -181,7 +186,7 @@ fn written(pattern: &str, flags: &str) -> Result<String> {
                 return Err(unsupported(format!("the flag {flag} of regular expressions")));
             }
             _ => {
-                return Err(fault(
+                return Err(pg_error(
                     INVALID_VALUE,
                     format!("invalid regular expression option: \"{flag}\""),
                 ));
@@ -193,18 +198,18 @@ fn written(pattern: &str, flags: &str) -> Result<String> {
     let mut letters = rest.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
-            _ if is_plain => out.push_str(&plain(letter)),
+            _ if is_plain => out.push_str(&escape_literal(letter)),
             '#' if is_spaced => {
                 letters.by_ref().take_while(|letter| *letter != '\n').for_each(drop)
             }
             _ if is_spaced && letter.is_whitespace() => {}
             '.' if !by_lines => out.push_str("(?s:.)"),
-            '\\' => out.push_str(&escaped(
-                letters.next().ok_or_else(|| invalid(pattern))?,
+            '\\' => out.push_str(&translate_escape(
+                letters.next().ok_or_else(|| invalid_regex_error(pattern))?,
                 &mut letters,
                 pattern,
             )?),
-            '[' => out.push_str(&bracket(&mut letters, by_lines, pattern)?),
+            '[' => out.push_str(&translate_bracket(&mut letters, by_lines, pattern)?),
             '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
                 return Err(unsupported(
                     "lookahead, lookbehind and options inside regular expressions",
@@ -212,7 +217,7 @@ fn written(pattern: &str, flags: &str) -> Result<String> {
             }
             '{' if !letters.peek().is_some_and(char::is_ascii_digit) => out.push_str(r"\{"),
             '*' | '+' if letters.peek().is_some_and(|next| "*+".contains(*next)) => {
-                return Err(invalid(pattern));
+                return Err(invalid_regex_error(pattern));
             }
             _ => out.push(letter),
         }
@@ -220,14 +225,18 @@ fn written(pattern: &str, flags: &str) -> Result<String> {
     Ok(out)
 }
 
-fn plain(letter: char) -> String {
+fn escape_literal(letter: char) -> String {
     format!(
         "{}{letter}",
         if letter.is_ascii_punctuation() && !"<>".contains(letter) { "\\" } else { "" }
     )
 }
 
-fn escaped(letter: char, letters: &mut Peekable<Chars<'_>>, pattern: &str) -> Result<String> {
+fn translate_escape(
+    letter: char,
+    letters: &mut Peekable<Chars<'_>>,
+    pattern: &str,
+) -> Result<String> {
     let mut digits = |most| {
         std::iter::from_fn(|| letters.next_if(char::is_ascii_hexdigit))
             .take(most)
@@ -248,17 +257,21 @@ fn escaped(letter: char, letters: &mut Peekable<Chars<'_>>, pattern: &str) -> Re
         'u' => format!("\\x{{{}}}", digits(4)),
         'x' | 'U' => format!("\\x{{{}}}", digits(8)),
         '0'..='9' | 'c' => return Err(unsupported(format!("\\{letter} in regular expressions"))),
-        _ if letter.is_alphanumeric() => return Err(invalid(pattern)),
-        _ => plain(letter),
+        _ if letter.is_alphanumeric() => return Err(invalid_regex_error(pattern)),
+        _ => escape_literal(letter),
     })
 }
 
 /// Translates a bracket expression. `letters` starts after the opening `[`.
-fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> Result<String> {
+fn translate_bracket(
+    letters: &mut Peekable<Chars<'_>>,
+    by_lines: bool,
+    pattern: &str,
+) -> Result<String> {
     let is_negated = letters.next_if_eq(&'^').is_some();
     let mut inside = String::new();
     loop {
-        match letters.next().ok_or_else(|| invalid(pattern))? {
+        match letters.next().ok_or_else(|| invalid_regex_error(pattern))? {
             ']' if !inside.is_empty() => break,
             '[' if letters.next_if_eq(&':').is_some() => {
                 let name: String = letters.by_ref().take_while(|letter| *letter != ']').collect();
@@ -273,13 +286,13 @@ fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> 
             '[' if letters.peek().is_some_and(|next| ".=".contains(*next)) => {
                 return Err(unsupported("collating elements in regular expressions"));
             }
-            '\\' => inside.push_str(&escaped(
-                letters.next().ok_or_else(|| invalid(pattern))?,
+            '\\' => inside.push_str(&translate_escape(
+                letters.next().ok_or_else(|| invalid_regex_error(pattern))?,
                 letters,
                 pattern,
             )?),
             '-' if !inside.is_empty() && letters.peek() != Some(&']') => inside.push('-'),
-            letter => inside.push_str(&plain(letter)),
+            letter => inside.push_str(&escape_literal(letter)),
         }
     }
     Ok(format!(
@@ -295,7 +308,7 @@ fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> 
 }
 
 /// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
-fn with<'a>(
+fn with_regex<'a>(
     a: &'a CallArgs<'a>,
     flags: &str,
     ask: impl FnOnce(&CompiledRegex) -> Result<PgValue<'a>>,
@@ -306,42 +319,47 @@ fn with<'a>(
 }
 
 /// Returns the flags argument of a function that does not accept the `g` flag.
-fn once<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
-    let wrong =
-        || fault(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()));
+fn non_global_flags<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
+    let wrong = || {
+        pg_error(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()))
+    };
     Some(a.text(at)).filter(|flags| !flags.contains('g')).ok_or_else(wrong)
 }
 
-fn group<'a>(a: &CallArgs<'a>, found: &Captures, number: usize) -> Option<&'a str> {
+fn capture_group<'a>(a: &CallArgs<'a>, found: &Captures, number: usize) -> Option<&'a str> {
     found.get_group(number).map(|span| &a.text(0)[span.range()])
 }
 
 /// Returns the capture groups of a match, or the whole match if the pattern has none.
-fn groups<'a>(a: &CallArgs<'a>, found: &Captures) -> Result<PgValue<'a>> {
-    a.list(
-        (found.group_len().min(2) - 1..found.group_len()).map(|number| Ok(group(a, found, number))),
+fn capture_groups<'a>(a: &CallArgs<'a>, found: &Captures) -> Result<PgValue<'a>> {
+    a.build_array(
+        (found.group_len().min(2) - 1..found.group_len())
+            .map(|number| Ok(capture_group(a, found, number))),
     )
 }
 
 fn first_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(PgValue::Null), |found| groups(a, &found)))
+    with_regex(a, non_global_flags(a, 2)?, |it| {
+        it.all_matches(a).next().map_or(Ok(PgValue::Null), |found| capture_groups(a, &found))
+    })
 }
 
 /// Implements `regexp_matches`. Each match is returned as an array literal, because arrays cannot
 /// be nested.
-fn matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn regexp_matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let most = if a.text(2).contains('g') { usize::MAX } else { 1 };
     let written = |found| {
-        Ok(crate::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?.into_owned())
+        Ok(crate::values::text::format(&capture_groups(a, &found)?, a.return_type(), a.zone())?
+            .into_owned())
     };
-    with(a, a.text(2), |it| a.list(it.all(a).take(most).map(written)))
+    with_regex(a, a.text(2), |it| a.build_array(it.all_matches(a).take(most).map(written)))
 }
 
-fn replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
-    with(a, a.text(3), |it| {
+    with_regex(a, a.text(3), |it| {
         let (mut out, mut done) = (String::new(), 0);
-        for found in it.all(a).take(most) {
+        for found in it.all_matches(a).take(most) {
             let span = found.get_match().map_or(done..done, |found| found.range());
             out.push_str(&text[done..span.start]);
             let mut letters = a.text(2).chars().peekable();
@@ -351,12 +369,12 @@ fn replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
                     .filter(|next| *next != '\\')
                 {
                     Some(number) => out.push_str(
-                        group(a, &found, number.to_digit(10).unwrap_or(0) as usize)
+                        capture_group(a, &found, number.to_digit(10).unwrap_or(0) as usize)
                             .unwrap_or_default(),
                     ),
                     None => out.push(letter),
                 }
-                a.reserve(out.len())?;
+                a.check_size(out.len())?;
             }
             done = span.end;
         }
@@ -365,10 +383,10 @@ fn replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Converts a 1-based argument to a 0-based index.
-fn place(a: &CallArgs<'_>, at: usize) -> Result<usize> {
-    match a.given(at).map_or(1, PgValue::int) {
-        place @ 1.. => Ok(count(place - 1)),
-        other => Err(fault(
+fn zero_based_arg(a: &CallArgs<'_>, at: usize) -> Result<usize> {
+    match a.non_null(at).map_or(1, PgValue::int) {
+        place @ 1.. => Ok(clamp_to_usize(place - 1)),
+        other => Err(pg_error(
             INVALID_VALUE,
             format!("invalid value for a parameter of {}: {other}", a.name()),
         )),
@@ -376,23 +394,26 @@ fn place(a: &CallArgs<'_>, at: usize) -> Result<usize> {
 }
 
 /// Returns the byte offset at which the search starts.
-fn start(a: &CallArgs<'_>) -> Result<usize> {
+fn start_offset(a: &CallArgs<'_>) -> Result<usize> {
     let text = a.text(0);
     Ok(text
         .char_indices()
         .map(|(at, _)| at)
         .chain([text.len()])
-        .nth(place(a, 2)?)
+        .nth(zero_based_arg(a, 2)?)
         .unwrap_or(usize::MAX))
 }
 
-fn counted<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with(a, once(a, 3)?, |it| ok(it.all_from(a, start(a)?).count()))
+fn regexp_count<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with_regex(a, non_global_flags(a, 3)?, |it| ok(it.matches_from(a, start_offset(a)?).count()))
 }
 
-fn nth<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with(a, "", |it| {
-        let span = it.all_from(a, start(a)?).nth(place(a, 3)?).and_then(|found| found.get_match());
+fn nth_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with_regex(a, "", |it| {
+        let span = it
+            .matches_from(a, start_offset(a)?)
+            .nth(zero_based_arg(a, 3)?)
+            .and_then(|found| found.get_match());
         match a.name() {
             "regexp_substr" => ok(span.map(|span| &a.text(0)[span.range()])),
             _ => ok(span.map_or(0, |span| a.text(0)[..span.start()].chars().count() + 1)),
@@ -400,14 +421,14 @@ fn nth<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     })
 }
 
-fn split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn regexp_split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
-    with(a, once(a, 2)?, |it| {
+    with_regex(a, non_global_flags(a, 2)?, |it| {
         let (mut done, spans) =
-            (0, it.all(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
+            (0, it.all_matches(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
         // An empty match does not split at either end of the string, or directly after another
         // match.
-        a.list(spans.chain([None]).filter_map(|span| match span {
+        a.build_array(spans.chain([None]).filter_map(|span| match span {
             Some(span) if span.start == text.len() || span.end == done => None,
             Some(span) => Some(Ok(&text[std::mem::replace(&mut done, span.end)..span.start])),
             None => Some(Ok(&text[done..])),
@@ -416,11 +437,11 @@ fn split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Returns the `ESCAPE` character, or `None` if escaping is disabled.
-fn escape(a: &CallArgs<'_>) -> Result<Option<char>> {
-    let mut letters = a.given(1).map_or("\\", PgValue::text).chars();
+fn escape_char(a: &CallArgs<'_>) -> Result<Option<char>> {
+    let mut letters = a.non_null(1).map_or("\\", PgValue::text).chars();
     match (letters.next(), letters.next()) {
         (letter, None) => Ok(letter),
-        _ => Err(fault(
+        _ => Err(pg_error(
             SqlState("22025"),
             "invalid escape string: it must be empty or one character",
         )),
@@ -429,12 +450,13 @@ fn escape(a: &CallArgs<'_>) -> Result<Option<char>> {
 
 /// Rewrites a `LIKE` pattern to use backslash as its escape character.
 fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (escape, mut letters, mut out) = (escape(a)?, a.text(0).chars(), String::new());
+    let (escape, mut letters, mut out) = (escape_char(a)?, a.text(0).chars(), String::new());
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => {
-                let ends =
-                    || fault(SqlState("22025"), "LIKE pattern must not end with escape character");
+                let ends = || {
+                    pg_error(SqlState("22025"), "LIKE pattern must not end with escape character")
+                };
                 out.extend(['\\', letters.next().ok_or_else(ends)?]);
             }
             '\\' => out.push_str("\\\\"),
@@ -445,9 +467,9 @@ fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Translates a `SIMILAR TO` pattern to a regular expression.
-fn similar<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (escape, mut letters, mut out, mut in_brackets) =
-        (escape(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
+        (escape_char(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => match letters.next() {

@@ -8,8 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
-use super::{CallArgs, FunctionEntry, engine, ok, rows};
-use crate::error::{INVALID_VALUE, fault, quoted, unsupported};
+use super::{CallArgs, FunctionEntry, native, ok, per_row};
+use crate::error::{INVALID_VALUE, pg_error, quote_value, unsupported};
 use crate::values::{PgType, PgValue, binary, casts, text};
 
 /// The number of characters in a line of base64 output.
@@ -18,129 +18,139 @@ const BASE64_LINE: usize = 76;
 const KEYWORDS: &str = include_str!("keywords.txt");
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("cast of(any) same", cast),
-    rows("cast longer(any) same", cast).growing(),
-    rows("||(text, text) text", concatenated).growing(),
-    rows("||(text, any) text", concatenated).growing(),
-    rows("||(any, text) text", concatenated).growing(),
-    rows("||(bytea, bytea) bytea", |a| {
-        a.reserve(a.bytes(0).len() + a.bytes(1).len())
+    per_row("cast of(any) same", cast),
+    per_row("cast longer(any) same", cast).growing(),
+    per_row("||(text, text) text", concat_args).growing(),
+    per_row("||(text, any) text", concat_args).growing(),
+    per_row("||(any, text) text", concat_args).growing(),
+    per_row("||(bytea, bytea) bytea", |a| {
+        a.check_size(a.bytes(0).len() + a.bytes(1).len())
             .and_then(|()| ok([a.bytes(0), a.bytes(1)].concat()))
     })
     .growing(),
-    rows("concat(any, any...) text", |a| ok(a.joined(written(a, 0), "")?)).with_null().growing(),
-    rows("concat_ws(text, any, any...) text", |a| {
-        ok(a.given(0).map(|_| a.joined(written(a, 1), a.text(0))).transpose()?)
+    per_row("concat(any, any...) text", |a| ok(a.join_strings(format_non_null_args(a, 0), "")?))
+        .non_strict()
+        .growing(),
+    per_row("concat_ws(text, any, any...) text", |a| {
+        ok(a.non_null(0)
+            .map(|_| a.join_strings(format_non_null_args(a, 1), a.text(0)))
+            .transpose()?)
     })
-    .with_null()
+    .non_strict()
     .growing(),
-    rows("format(text, any...) text", format).with_null().growing(),
-    engine("length|char_length|character_length(text) int4", "character_length"),
-    engine("octet_length(text) int4", "octet_length"),
-    engine("bit_length(text) int4", "bit_length"),
-    rows("length|octet_length(bytea) int4", |a| ok(a.bytes(0).len())),
-    rows("bit_length(bytea) int4", |a| ok(a.bytes(0).len() * 8)),
-    rows("lower(text) text", |a| {
+    per_row("format(text, any...) text", format).non_strict().growing(),
+    native("length|char_length|character_length(text) int4", "character_length"),
+    native("octet_length(text) int4", "octet_length"),
+    native("bit_length(text) int4", "bit_length"),
+    per_row("length|octet_length(bytea) int4", |a| ok(a.bytes(0).len())),
+    per_row("bit_length(bytea) int4", |a| ok(a.bytes(0).len() * 8)),
+    per_row("lower(text) text", |a| {
         ok(if a.text(0).is_ascii() {
             a.text(0).to_ascii_lowercase()
         } else {
-            a.text(0).chars().map(lower).collect()
+            a.text(0).chars().map(lower_char).collect()
         })
     }),
-    rows("upper(text) text", |a| {
+    per_row("upper(text) text", |a| {
         ok(if a.text(0).is_ascii() {
             a.text(0).to_ascii_uppercase()
         } else {
-            a.text(0).chars().map(upper).collect()
+            a.text(0).chars().map(upper_char).collect()
         })
     }),
-    rows("initcap(text) text", |a| {
+    per_row("initcap(text) text", |a| {
         let cased = |inside: &mut bool, letter: char| {
             Some(if std::mem::replace(inside, letter.is_alphanumeric()) {
-                lower(letter)
+                lower_char(letter)
             } else {
-                upper(letter)
+                upper_char(letter)
             })
         };
         ok(a.text(0).chars().scan(false, cased).collect::<String>())
     }),
-    engine("btrim(text) text", "btrim"),
-    engine("ltrim(text) text", "ltrim"),
-    engine("rtrim(text) text", "rtrim"),
-    rows("btrim|ltrim|rtrim(text, text) text", trimmed),
-    engine("left(text, int4) text", "left"),
-    engine("right(text, int4) text", "right"),
-    engine("strpos|position(text, text) int4", "strpos"),
-    engine("^@ starts_with(text, text) bool", "starts_with"),
-    engine("reverse(text) text", "reverse"),
-    engine("translate(text, text, text) text", "translate"),
-    engine("ascii(text) int4", "ascii"),
-    engine("md5(text) text", "md5"),
-    engine("md5(bytea) text", "md5"),
-    engine("sha224(bytea) bytea", "sha224"),
-    engine("sha256(bytea) bytea", "sha256"),
-    engine("sha384(bytea) bytea", "sha384"),
-    engine("sha512(bytea) bytea", "sha512"),
-    engine("to_char(STAMP, text) text", "to_char"),
-    engine("to_char(numeric, text) text", "to_char"),
-    engine("to_char(INT, text) text", "to_char"),
-    engine("to_char(float8, text) text", "to_char"),
-    rows("substr|substring(text, int4) text", |a| ok(letters(a.text(0), span(a)?))),
-    rows("substr|substring(text, int4, int4) text", |a| ok(letters(a.text(0), span(a)?))),
-    rows("substr|substring(bytea, int4) bytea", part_of_bytes),
-    rows("substr|substring(bytea, int4, int4) bytea", part_of_bytes),
-    rows("overlay(text, text, int4) text", overlay).growing(),
-    rows("overlay(text, text, int4, int4) text", overlay).growing(),
-    rows("split_part(text, text, int4) text", split_part),
-    rows("replace(text, text, text) text", |a| match a.text(1) {
+    native("btrim(text) text", "btrim"),
+    native("ltrim(text) text", "ltrim"),
+    native("rtrim(text) text", "rtrim"),
+    per_row("btrim|ltrim|rtrim(text, text) text", trim_chars),
+    native("left(text, int4) text", "left"),
+    native("right(text, int4) text", "right"),
+    native("strpos|position(text, text) int4", "strpos"),
+    native("^@ starts_with(text, text) bool", "starts_with"),
+    native("reverse(text) text", "reverse"),
+    native("translate(text, text, text) text", "translate"),
+    native("ascii(text) int4", "ascii"),
+    native("md5(text) text", "md5"),
+    native("md5(bytea) text", "md5"),
+    native("sha224(bytea) bytea", "sha224"),
+    native("sha256(bytea) bytea", "sha256"),
+    native("sha384(bytea) bytea", "sha384"),
+    native("sha512(bytea) bytea", "sha512"),
+    native("to_char(STAMP, text) text", "to_char"),
+    native("to_char(numeric, text) text", "to_char"),
+    native("to_char(INT, text) text", "to_char"),
+    native("to_char(float8, text) text", "to_char"),
+    per_row("substr|substring(text, int4) text", |a| {
+        ok(char_slice(a.text(0), substring_range(a)?))
+    }),
+    per_row("substr|substring(text, int4, int4) text", |a| {
+        ok(char_slice(a.text(0), substring_range(a)?))
+    }),
+    per_row("substr|substring(bytea, int4) bytea", bytea_substring),
+    per_row("substr|substring(bytea, int4, int4) bytea", bytea_substring),
+    per_row("overlay(text, text, int4) text", overlay).growing(),
+    per_row("overlay(text, text, int4, int4) text", overlay).growing(),
+    per_row("split_part(text, text, int4) text", split_part),
+    per_row("replace(text, text, text) text", |a| match a.text(1) {
         "" => ok(a.text(0)),
-        old => ok(a.joined(a.text(0).split(old).map(Ok), a.text(2))?),
+        old => ok(a.join_strings(a.text(0).split(old).map(Ok), a.text(2))?),
     })
     .growing(),
-    rows("repeat(text, int4) text", |a| {
-        a.reserve(a.text(0).len().saturating_mul(count(a.int(1))))
-            .and_then(|()| ok(a.text(0).repeat(count(a.int(1)))))
+    per_row("repeat(text, int4) text", |a| {
+        a.check_size(a.text(0).len().saturating_mul(clamp_to_usize(a.int(1))))
+            .and_then(|()| ok(a.text(0).repeat(clamp_to_usize(a.int(1)))))
     })
     .growing(),
-    rows("lpad|rpad(text, int4) text", padded).growing(),
-    rows("lpad|rpad(text, int4, text) text", padded).growing(),
-    rows("chr(int4) text", |a| match u32::try_from(a.int(0)).map(char::from_u32) {
-        Err(_) => Err(fault(INVALID_VALUE, "character number must be positive")),
+    per_row("lpad|rpad(text, int4) text", pad_string).growing(),
+    per_row("lpad|rpad(text, int4, text) text", pad_string).growing(),
+    per_row("chr(int4) text", |a| match u32::try_from(a.int(0)).map(char::from_u32) {
+        Err(_) => Err(pg_error(INVALID_VALUE, "character number must be positive")),
         Ok(None | Some('\0')) => {
-            Err(fault(TOO_LARGE, format!("requested character not valid: {}", a.int(0))))
+            Err(pg_error(TOO_LARGE, format!("requested character not valid: {}", a.int(0))))
         }
         Ok(Some(letter)) => ok(letter.to_string()),
     }),
-    rows("to_hex(int4) text", |a| ok(format!("{:x}", a.int(0) as i32))),
-    rows("to_hex(int8) text", |a| ok(format!("{:x}", a.int(0)))),
-    rows("quote_ident(text) text", |a| ok(in_quotes(a.text(0)))).growing(),
-    rows("quote_literal(any) text", |a| ok(literal(as_text(a, 0)?.text()))).growing(),
-    rows("quote_nullable(any) text", |a| {
-        if a.value(0).is_null() { ok("NULL") } else { ok(literal(as_text(a, 0)?.text())) }
+    per_row("to_hex(int4) text", |a| ok(format!("{:x}", a.int(0) as i32))),
+    per_row("to_hex(int8) text", |a| ok(format!("{:x}", a.int(0)))),
+    per_row("quote_ident(text) text", |a| ok(quote_ident(a.text(0)))).growing(),
+    per_row("quote_literal(any) text", |a| ok(quote_literal(arg_as_text(a, 0)?.text()))).growing(),
+    per_row("quote_nullable(any) text", |a| {
+        if a.value(0).is_null() { ok("NULL") } else { ok(quote_literal(arg_as_text(a, 0)?.text())) }
     })
-    .with_null()
+    .non_strict()
     .growing(),
-    rows("encode(bytea, text) text", encode).growing(),
-    rows("decode(text, text) bytea", decode),
-    rows("convert_to(text, text) bytea", |a| in_utf8(a).and_then(|()| ok(a.bytes(0)))),
-    rows("convert_from(bytea, text) text", |a| {
-        in_utf8(a).and_then(|()| ok(binary::utf8(a.bytes(0))?))
+    per_row("encode(bytea, text) text", encode).growing(),
+    per_row("decode(text, text) bytea", decode),
+    per_row("convert_to(text, text) bytea", |a| require_utf8(a).and_then(|()| ok(a.bytes(0)))),
+    per_row("convert_from(bytea, text) text", |a| {
+        require_utf8(a).and_then(|()| ok(binary::decode_utf8(a.bytes(0))?))
     }),
-    rows("get_byte(bytea, int4) int4", |a| {
+    per_row("get_byte(bytea, int4) int4", |a| {
         match usize::try_from(a.int(1)).ok().and_then(|at| a.bytes(0).get(at)) {
             Some(byte) => ok(i32::from(*byte)),
-            None => Err(fault(SqlState("2202E"), format!("index {} out of valid range", a.int(1)))),
+            None => {
+                Err(pg_error(SqlState("2202E"), format!("index {} out of valid range", a.int(1))))
+            }
         }
     }),
 ];
 
 fn cast<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    casts::cast(a.value(0), a.kind(0), a.gives(), a.zone(), None)
+    casts::cast(a.value(0), a.kind(0), a.return_type(), a.zone(), None)
 }
 
 /// Trims a set of characters. DataFusion's version scans the whole set for each character of the
 /// input.
-fn trimmed<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn trim_chars<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let letters: BTreeSet<char> = a.text(1).chars().collect();
     let goes = |letter| letters.contains(&letter);
     ok(match a.name() {
@@ -150,76 +160,85 @@ fn trimmed<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     })
 }
 
-fn as_text<'a>(a: &'a CallArgs<'a>, at: usize) -> Result<PgValue<'a>> {
+fn arg_as_text<'a>(a: &'a CallArgs<'a>, at: usize) -> Result<PgValue<'a>> {
     casts::cast(a.value(at), a.kind(at), &PgType::Text, a.zone(), None)
 }
 
-fn concatenated<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    ok(a.joined([Ok(as_text(a, 0)?.text()), Ok(as_text(a, 1)?.text())].into_iter(), "")?)
+fn concat_args<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    ok(a.join_strings(
+        [Ok(arg_as_text(a, 0)?.text()), Ok(arg_as_text(a, 1)?.text())].into_iter(),
+        "",
+    )?)
 }
 
 /// Formats the non-NULL arguments, starting at index `from`.
-fn written<'a>(a: &'a CallArgs<'a>, from: usize) -> impl Iterator<Item = Result<Cow<'a, str>>> {
-    (from..a.values.len()).filter_map(|at| Some(text::write(a.given(at)?, a.kind(at), a.zone())))
+fn format_non_null_args<'a>(
+    a: &'a CallArgs<'a>,
+    from: usize,
+) -> impl Iterator<Item = Result<Cow<'a, str>>> {
+    (from..a.values.len())
+        .filter_map(|at| Some(text::format(a.non_null(at)?, a.kind(at), a.zone())))
 }
 
 /// Converts one character to upper case. A character that would expand, such as `ß`, is unchanged.
-fn upper(letter: char) -> char {
+fn upper_char(letter: char) -> char {
     let mut all = letter.to_uppercase();
     if all.len() == 1 { all.next().unwrap_or(letter) } else { letter }
 }
 
-fn lower(letter: char) -> char {
+fn lower_char(letter: char) -> char {
     letter.to_lowercase().next().unwrap_or(letter)
 }
 
 /// Converts to `usize`, clamping negative numbers to zero.
-pub(super) fn count(number: i64) -> usize {
+pub(super) fn clamp_to_usize(number: i64) -> usize {
     usize::try_from(number).unwrap_or(0)
 }
 
 /// Returns the substring for a 0-based range of characters.
-fn letters(text: &str, places: std::ops::Range<usize>) -> &str {
+fn char_slice(text: &str, places: std::ops::Range<usize>) -> &str {
     let byte = |text: &str, place| text.char_indices().nth(place).map_or(text.len(), |(at, _)| at);
     let rest = &text[byte(text, places.start)..];
     &rest[..byte(rest, places.len())]
 }
 
-fn negative_length<T>() -> Result<T> {
-    Err(fault(SqlState("22011"), "negative substring length not allowed"))
+fn negative_length_error<T>() -> Result<T> {
+    Err(pg_error(SqlState("22011"), "negative substring length not allowed"))
 }
 
-fn span(a: &CallArgs<'_>) -> Result<std::ops::Range<usize>> {
-    match a.given(2).map(PgValue::int) {
-        Some(..0) => negative_length(),
-        length => {
-            Ok(count(a.int(1) - 1)
-                ..length.map_or(usize::MAX, |length| count(a.int(1) - 1 + length)))
-        }
+fn substring_range(a: &CallArgs<'_>) -> Result<std::ops::Range<usize>> {
+    match a.non_null(2).map(PgValue::int) {
+        Some(..0) => negative_length_error(),
+        length => Ok(clamp_to_usize(a.int(1) - 1)
+            ..length.map_or(usize::MAX, |length| clamp_to_usize(a.int(1) - 1 + length))),
     }
 }
 
-fn part_of_bytes<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (bytes, span) = (a.bytes(0), span(a)?);
+fn bytea_substring<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (bytes, span) = (a.bytes(0), substring_range(a)?);
     ok(bytes.get(span.start..span.end.min(bytes.len())).unwrap_or_default())
 }
 
 fn overlay<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, new, from) = (a.text(0), a.text(1), a.int(2) - 1);
     if from < 0 {
-        return negative_length();
+        return negative_length_error();
     }
-    let length = a.given(3).map_or(new.chars().count() as i64, PgValue::int);
-    ok([letters(text, 0..count(from)), new, letters(text, count(from + length)..usize::MAX)]
-        .concat())
+    let length = a.non_null(3).map_or(new.chars().count() as i64, PgValue::int);
+    ok([
+        char_slice(text, 0..clamp_to_usize(from)),
+        new,
+        char_slice(text, clamp_to_usize(from + length)..usize::MAX),
+    ]
+    .concat())
 }
 
 fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, between) = (a.text(0), a.text(1));
     ok(match a.int(2) {
-        0 => return Err(fault(INVALID_VALUE, "field position must not be zero")),
+        0 => return Err(pg_error(INVALID_VALUE, "field position must not be zero")),
         place if between.is_empty() => Some(text).filter(|_| place.abs() == 1),
-        place @ 1.. => text.split(between).nth(count(place - 1)),
+        place @ 1.. => text.split(between).nth(clamp_to_usize(place - 1)),
         place => usize::try_from(text.split(between).count() as i64 + place)
             .ok()
             .and_then(|place| text.split(between).nth(place)),
@@ -227,16 +246,16 @@ fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     .unwrap_or_default())
 }
 
-fn padded<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let length = count(a.int(1));
-    a.reserve(length)?;
-    let (text, fill) = (letters(a.text(0), 0..length), a.given(2).map_or(" ", PgValue::text));
+fn pad_string<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let length = clamp_to_usize(a.int(1));
+    a.check_size(length)?;
+    let (text, fill) = (char_slice(a.text(0), 0..length), a.non_null(2).map_or(" ", PgValue::text));
     let fill: String = fill.chars().cycle().take(length - text.chars().count()).collect();
     ok(if a.name() == "lpad" { fill + text } else { text.to_owned() + &fill })
 }
 
 /// Quotes an identifier if SQL requires it.
-pub fn in_quotes(text: &str) -> String {
+pub fn quote_ident(text: &str) -> String {
     let is_plain = text.starts_with(|letter: char| letter.is_ascii_lowercase() || letter == '_')
         && text
             .bytes()
@@ -248,7 +267,7 @@ pub fn in_quotes(text: &str) -> String {
     }
 }
 
-fn literal(text: &str) -> String {
+fn quote_literal(text: &str) -> String {
     format!(
         "{}'{}'",
         if text.contains('\\') { "E" } else { "" },
@@ -259,8 +278,8 @@ fn literal(text: &str) -> String {
 /// Implements `format()`, with specifiers of the form `%[position$][-][width]` followed by `s`, `I`
 /// or `L`.
 fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let Some(pattern) = a.given(0) else { return Ok(PgValue::Null) };
-    let wrong = |text: &str| fault(INVALID_VALUE, format!("{text} for format()"));
+    let Some(pattern) = a.non_null(0) else { return Ok(PgValue::Null) };
+    let wrong = |text: &str| pg_error(INVALID_VALUE, format!("{text} for format()"));
     let (mut rest, mut out, mut place) = (pattern.text(), String::new(), 0);
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
@@ -281,25 +300,25 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             .map_err(|_| wrong("invalid argument position"))?;
         let value =
             a.values.get(place).filter(|_| place > 0).ok_or_else(|| wrong("too few arguments"))?;
-        let text = text::write(value, a.kind(place), a.zone())?;
+        let text = text::format(value, a.kind(place), a.zone())?;
         let text = match (letter, value.is_null()) {
             ('s', _) => text.into_owned(),
             ('I', true) => {
-                return Err(fault(
+                return Err(pg_error(
                     SqlState("22004"),
                     "null values cannot be formatted as an SQL identifier",
                 ));
             }
-            ('I', false) => in_quotes(&text),
+            ('I', false) => quote_ident(&text),
             ('L', true) => "NULL".to_owned(),
-            ('L', false) => literal(&text),
+            ('L', false) => quote_literal(&text),
             ('*', _) => return Err(unsupported("* in format()")),
             _ => return Err(wrong("unrecognized type specifier")),
         };
         let fill = format!("0{}", width.trim_start_matches('-'))
             .parse::<usize>()
             .map_err(|_| wrong("invalid width"))?;
-        a.reserve(fill.saturating_add(out.len() + text.len()))?;
+        a.check_size(fill.saturating_add(out.len() + text.len()))?;
         let fill = " ".repeat(fill.saturating_sub(text.chars().count()));
         out.extend(if width.starts_with('-') { [text, fill] } else { [fill, text] });
     }
@@ -307,11 +326,11 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn unknown_encoding<T>(name: &str) -> Result<T> {
-    Err(fault(INVALID_VALUE, format!("unrecognized encoding: {}", quoted(name))))
+    Err(pg_error(INVALID_VALUE, format!("unrecognized encoding: {}", quote_value(name))))
 }
 
 fn encode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    a.reserve(a.bytes(0).len())?;
+    a.check_size(a.bytes(0).len())?;
     let escaped = |byte: &u8| match byte {
         b'\\' => "\\\\".to_owned(),
         0 | 128.. => format!("\\{byte:03o}"),
@@ -333,15 +352,15 @@ fn decode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let bytes = match a.text(1).to_ascii_lowercase().as_str() {
         "hex" => hex::decode(letters()).ok(),
         "base64" => BASE64_STANDARD.decode(letters()).ok(),
-        "escape" => text::unescaped(a.text(0)),
+        "escape" => text::unescape_bytea(a.text(0)),
         other => return unknown_encoding(other),
     };
     ok(bytes.ok_or_else(|| {
-        fault(INVALID_VALUE, format!("invalid {} data: {}", a.text(1), quoted(a.text(0))))
+        pg_error(INVALID_VALUE, format!("invalid {} data: {}", a.text(1), quote_value(a.text(0))))
     })?)
 }
 
-fn in_utf8(a: &CallArgs<'_>) -> Result<()> {
+fn require_utf8(a: &CallArgs<'_>) -> Result<()> {
     let is_it = ["utf8", "utf-8"].iter().any(|name| name.eq_ignore_ascii_case(a.text(1)));
     if is_it { Ok(()) } else { Err(unsupported("encodings other than UTF8")) }
 }

@@ -2,10 +2,10 @@
 
 use datafusion::error::Result;
 
-use super::{CallArgs, FunctionEntry, engine, ok, rows};
+use super::{CallArgs, FunctionEntry, native, ok, per_row};
 use crate::catalog::describe::OWNER;
 use crate::catalog::{PgCatalog, describe};
-use crate::error::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
+use crate::error::{OUT_OF_RANGE, SEVERAL_ROWS, pg_error};
 use crate::values::decimal::DIGITS_MAX;
 use crate::values::{PgType, PgValue};
 
@@ -16,31 +16,31 @@ const VERSION: &str = "PostgreSQL 17.0 (the audit lake of Writ)";
 const UTF8: i64 = 6;
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("version() text", |_| ok(VERSION)),
-    rows("current_schema() text", |_| ok("public")),
-    rows("current_schemas(bool) text[]", |a| {
+    per_row("version() text", |_| ok(VERSION)),
+    per_row("current_schema() text", |_| ok("public")),
+    per_row("current_schemas(bool) text[]", |a| {
         Ok(["pg_catalog", "public"].into_iter().skip(usize::from(a.int(0) == 0)).collect())
     }),
-    rows("pg_is_in_recovery() bool", |_| ok(false)),
-    rows("pg_advisory_unlock_all() text", |_| ok("")),
-    rows("pg_client_encoding|getdatabaseencoding() text", |_| ok("UTF8")),
-    rows("pg_encoding_to_char(int4) text", |a| ok(if a.int(0) == UTF8 { "UTF8" } else { "" })),
-    rows("pg_char_to_encoding(text) int4", |a| {
+    per_row("pg_is_in_recovery() bool", |_| ok(false)),
+    per_row("pg_advisory_unlock_all() text", |_| ok("")),
+    per_row("pg_client_encoding|getdatabaseencoding() text", |_| ok("UTF8")),
+    per_row("pg_encoding_to_char(int4) text", |a| ok(if a.int(0) == UTF8 { "UTF8" } else { "" })),
+    per_row("pg_char_to_encoding(text) int4", |a| {
         ok(if a.text(0).eq_ignore_ascii_case("utf8") { UTF8 } else { -1 })
     }),
-    engine("gen_random_uuid() text", "uuid"),
-    rows("num_nulls(any, any...) int4", |a| {
+    native("gen_random_uuid() text", "uuid"),
+    per_row("num_nulls(any, any...) int4", |a| {
         ok(a.values.iter().filter(|value| value.is_null()).count())
     })
-    .with_null(),
-    rows("num_nonnulls(any, any...) int4", |a| {
+    .non_strict(),
+    per_row("num_nonnulls(any, any...) int4", |a| {
         ok(a.values.iter().filter(|value| !value.is_null()).count())
     })
-    .with_null(),
-    rows("sum of(numeric, float8) same", |a| {
+    .non_strict(),
+    per_row("sum of(numeric, float8) same", |a| {
         match a.float(1).abs() < 10_f64.powi((DIGITS_MAX - a.kind(0).scale()).into()) {
             true => ok(a.numeric(0)),
-            false => Err(fault(
+            false => Err(pg_error(
                 OUT_OF_RANGE,
                 format!(
                     "a sum has more than {DIGITS_MAX} digits; round the summed values, or cast them to float8"
@@ -48,112 +48,119 @@ pub(super) const ALL: &[FunctionEntry] = &[
             )),
         }
     }),
-    rows("one row(int8) bool", |a| match a.int(0) {
-        2.. => Err(fault(
+    per_row("one row(int8) bool", |a| match a.int(0) {
+        2.. => Err(pg_error(
             SEVERAL_ROWS,
             "more than one row returned by a subquery used as an expression",
         )),
         _ => ok(true),
     }),
-    rows("parse_ident(text) text[]", |a| Ok(describe::parts(a.text(0))?.into_iter().collect()))
-        .growing(),
-    rows("number as(text, oid) oid", |a| ok(a.int(1))),
-    rows("number as(text, text) oid", |a| ok(PgCatalog::get()?.number(a.text(0), a.text(1))?)),
-    rows("number as(text, text, bool) oid", |a| {
-        ok(PgCatalog::get()?.number(a.text(0), a.text(1)).ok())
+    per_row("parse_ident(text) text[]", |a| {
+        Ok(describe::split_qualified_name(a.text(0))?.into_iter().collect())
+    })
+    .growing(),
+    per_row("number as(text, oid) oid", |a| ok(a.int(1))),
+    per_row("number as(text, text) oid", |a| {
+        ok(PgCatalog::get()?.resolve_oid(a.text(0), a.text(1))?)
     }),
-    rows("name as(text, oid) text", |a| {
-        ok(PgCatalog::get()?.name(a.text(0), a.int(1)).unwrap_or_else(|| a.int(1).to_string()))
+    per_row("number as(text, text, bool) oid", |a| {
+        ok(PgCatalog::get()?.resolve_oid(a.text(0), a.text(1)).ok())
     }),
-    rows("format_type(int8, int8) text", |a| {
-        ok(a.given(0)
+    per_row("name as(text, oid) text", |a| {
+        ok(PgCatalog::get()?
+            .oid_to_name(a.text(0), a.int(1))
+            .unwrap_or_else(|| a.int(1).to_string()))
+    }),
+    per_row("format_type(int8, int8) text", |a| {
+        ok(a.non_null(0)
             .map(|kind| {
                 PgCatalog::get()
-                    .map(|catalog| catalog.type_name(kind.int(), a.given(1).map(PgValue::int)))
+                    .map(|catalog| catalog.type_name(kind.int(), a.non_null(1).map(PgValue::int)))
             })
             .transpose()?)
     })
-    .with_null(),
-    rows("pg_get_userbyid(int8) text", |a| {
+    .non_strict(),
+    per_row("pg_get_userbyid(int8) text", |a| {
         ok(if a.int(0) == OWNER.0 {
             OWNER.1.to_owned()
         } else {
             format!("unknown (OID={})", a.int(0))
         })
     }),
-    rows("pg_get_indexdef(int8) text", |a| ok(PgCatalog::get()?.index(a.int(0), 0))),
-    rows("pg_get_indexdef(int8, int8, bool) text", |a| {
-        ok(PgCatalog::get()?.index(a.int(0), a.int(1)))
+    per_row("pg_get_indexdef(int8) text", |a| ok(PgCatalog::get()?.index_definition(a.int(0), 0))),
+    per_row("pg_get_indexdef(int8, int8, bool) text", |a| {
+        ok(PgCatalog::get()?.index_definition(a.int(0), a.int(1)))
     }),
-    rows(
-        "pg_get_constraintdef(int8, bool...) text",
-        |a| ok(PgCatalog::get()?.constraint(a.int(0))),
-    ),
-    rows("pg_get_function_arguments|pg_get_function_identity_arguments(int8) text", |a| {
-        ok(PgCatalog::get()?.arguments(a.int(0)))
+    per_row("pg_get_constraintdef(int8, bool...) text", |a| {
+        ok(PgCatalog::get()?.constraint_definition(a.int(0)))
     }),
-    rows("pg_get_function_result(int8) text", |a| {
+    per_row("pg_get_function_arguments|pg_get_function_identity_arguments(int8) text", |a| {
+        ok(PgCatalog::get()?.format_argument_types(a.int(0)))
+    }),
+    per_row("pg_get_function_result(int8) text", |a| {
         let catalog = PgCatalog::get()?;
         ok(catalog
-            .row("pg_proc", a.int(0))
+            .row_by_oid("pg_proc", a.int(0))
             .map(|function| catalog.type_name(function.int("prorettype"), None)))
     }),
-    rows("obj_description(int8, text...) text", |a| {
-        ok(PgCatalog::get()?.row("pg_description", a.int(0)).map(|row| row.text("description")))
+    per_row("obj_description(int8, text...) text", |a| {
+        ok(PgCatalog::get()?
+            .row_by_oid("pg_description", a.int(0))
+            .map(|row| row.text("description")))
     }),
-    rows("pg_table_is_visible(int8) bool", |a| {
+    per_row("pg_table_is_visible(int8) bool", |a| {
         ok(PgCatalog::get()?.is_visible("pg_class", a.int(0)))
     }),
-    rows("pg_function_is_visible(int8) bool", |a| {
+    per_row("pg_function_is_visible(int8) bool", |a| {
         ok(PgCatalog::get()?.is_visible("pg_proc", a.int(0)))
     }),
-    rows(
+    per_row(
         "pg_type_is_visible|pg_operator_is_visible|pg_collation_is_visible|pg_opclass_is_visible|pg_opfamily_is_visible(int8) bool",
         |a| ok(PgCatalog::get()?.is_visible(a.name().trim_end_matches("_is_visible"), a.int(0))),
     ),
-    rows(
+    per_row(
         "has_table_privilege|has_any_column_privilege|has_column_privilege(any, any, any...) bool",
         |a| {
             let is_of_column = a.name() == "has_column_privilege";
             let table = a.values.len().saturating_sub(2 + usize::from(is_of_column));
             if *a.kind(table) == PgType::Text {
-                PgCatalog::get()?.number("regclass", a.text(table))?;
+                PgCatalog::get()?.resolve_oid("regclass", a.text(table))?;
             }
-            may(a)
+            has_privilege(a)
         },
     ),
-    rows(
+    per_row(
         "has_schema_privilege|has_database_privilege|has_function_privilege|has_type_privilege(any, any, any...) bool",
-        may,
+        has_privilege,
     ),
-    rows("pg_tablespace_location(int8) text", |_| ok("")),
-    rows("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
-    rows("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
-    rows("pg_stat_get_numscans(int8) int8", |_| ok(0)),
-    rows("pg_partition_ancestors(oid) oid[]", |_| Ok(PgValue::List(Vec::new()))),
+    per_row("pg_tablespace_location(int8) text", |_| ok("")),
+    per_row("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
+    per_row("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
+    per_row("pg_stat_get_numscans(int8) int8", |_| ok(0)),
+    per_row("pg_partition_ancestors(oid) oid[]", |_| Ok(PgValue::List(Vec::new()))),
     // These return NULL: the lake has no such objects, or does not report them.
-    rows(
+    per_row(
         "col_description|shobj_description|pg_describe_object|pg_get_expr|pg_get_functiondef|pg_get_function_sqlbody|pg_get_partkeydef|\
          pg_get_partition_constraintdef|pg_get_ruledef|pg_get_serial_sequence|pg_get_statisticsobjdef_columns|pg_get_triggerdef|pg_get_viewdef(any, any...) text",
-        nothing,
+        always_null,
     ),
-    rows(
+    per_row(
         "pg_database_size|pg_indexes_size|pg_relation_size|pg_table_size|pg_tablespace_size|pg_total_relation_size(any) int8",
-        nothing,
+        always_null,
     ),
-    rows(
+    per_row(
         "pg_conversion_is_visible|pg_relation_is_publishable|pg_statistics_obj_is_visible|pg_ts_config_is_visible|pg_ts_dict_is_visible|\
          pg_ts_parser_is_visible|pg_ts_template_is_visible(any) bool",
-        nothing,
+        always_null,
     ),
 ];
 
-fn nothing<'a>(_: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn always_null<'a>(_: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     Ok(PgValue::Null)
 }
 
 /// Implements the `has_*_privilege` functions. Every role has read privileges and no others.
-fn may<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn has_privilege<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let reads = |right: &str| {
         ["select", "usage", "connect", "execute"]
             .iter()

@@ -8,8 +8,8 @@ use datafusion::arrow::compute::{max, min};
 use datafusion::arrow::datatypes::TimestampMicrosecondType;
 use datafusion::error::{DataFusionError, Result};
 
-use super::{CallArgs, CallDescriptor, FunctionEntry, ok, rows, times};
-use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use super::{CallArgs, CallDescriptor, FunctionEntry, ok, per_row, times};
+use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported};
 use crate::values::interval::{DAYS_PER_MONTH, DateTimeUnit};
 use crate::values::time::{DAY, HOUR, MINUTE, SECOND};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
@@ -20,20 +20,25 @@ const FIRST_WEEKDAY: i64 = 4;
 const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("extract(text, STAMP) field", of_time),
-    rows("extract(text, date) field", of_time),
-    rows("extract(text, time) field", of_time),
-    rows("extract(text, interval) field", of_interval),
-    rows("date_part(text, STAMP) float8", of_time),
-    rows("date_part(text, date) float8", of_time),
-    rows("date_part(text, time) float8", of_time),
-    rows("date_part(text, interval) float8", of_interval),
-    rows("date_trunc(text, STAMP) STAMP", |a| truncated(a, a.clocks(1))),
-    rows("date_trunc(text, timestamptz, text) timestamptz", |a| truncated(a, times::zone(a, 2)?)),
-    rows("date_trunc(text, interval) interval", |a| {
+    per_row("extract(text, STAMP) field", extract_from_timestamp),
+    per_row("extract(text, date) field", extract_from_timestamp),
+    per_row("extract(text, time) field", extract_from_timestamp),
+    per_row("extract(text, interval) field", extract_from_interval),
+    per_row("date_part(text, STAMP) float8", extract_from_timestamp),
+    per_row("date_part(text, date) float8", extract_from_timestamp),
+    per_row("date_part(text, time) float8", extract_from_timestamp),
+    per_row("date_part(text, interval) float8", extract_from_interval),
+    per_row("date_trunc(text, STAMP) STAMP", |a| date_trunc(a, a.zone_for_arg(1))),
+    per_row("date_trunc(text, timestamptz, text) timestamptz", |a| {
+        date_trunc(a, times::zone_arg(a, 2)?)
+    }),
+    per_row("date_trunc(text, interval) interval", |a| {
         let (PgInterval { months, days, micros }, length) = (
             a.interval(1),
-            unit(a).filter(|unit| *unit != DateTimeUnit::Week).ok_or_else(|| no_unit(a))?.length(),
+            unit_arg(a)
+                .filter(|unit| *unit != DateTimeUnit::Week)
+                .ok_or_else(|| invalid_unit_error(a))?
+                .unit_interval(),
         );
         ok(match length {
             PgInterval { months: 0, days: 0, .. } => {
@@ -43,10 +48,10 @@ pub(super) const ALL: &[FunctionEntry] = &[
             _ => PgInterval { months: months - months % length.months, days: 0, micros: 0 },
         })
     }),
-    rows("date_bin(interval, STAMP, STAMP) STAMP", |a| {
-        match (a.interval(0).months, i64::try_from(a.interval(0).span())) {
+    per_row("date_bin(interval, STAMP, STAMP) STAMP", |a| {
+        match (a.interval(0).months, i64::try_from(a.interval(0).total_micros())) {
             (0, Ok(stride @ 1..)) => ok(a.int(1) - (a.int(1) - a.int(2)).rem_euclid(stride)),
-            (0, _) => Err(fault(TIME_OUT_OF_RANGE, "stride must be greater than zero")),
+            (0, _) => Err(pg_error(TIME_OUT_OF_RANGE, "stride must be greater than zero")),
             _ => Err(unsupported("bins of months or years; write date_trunc")),
         }
     }),
@@ -54,18 +59,22 @@ pub(super) const ALL: &[FunctionEntry] = &[
 
 /// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
 /// other call. `said` is the first argument.
-pub(super) fn of_column(call: &CallDescriptor, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
+pub(super) fn eval_vectorized(
+    call: &CallDescriptor,
+    said: &str,
+    times: &ArrayRef,
+) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
     let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
     let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
-        match zone.ahead_throughout(|| min(times).zip(max(times))) {
+        match zone.constant_utc_offset(|| min(times).zip(max(times))) {
             Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
-            None => times.unary(|moment| zone.local(moment)),
+            None => times.unary(|moment| zone.to_local(moment)),
         }
     };
-    let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.gives.arrow()));
-    Some(match (call.function.name.split('(').next()?, said, &call.gives) {
-        ("timezone", _, PgType::Timestamp) => Arc::new(local(PgTimeZone::read(said).ok()?)),
+    let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.return_type.to_arrow()));
+    Some(match (call.function.name.split('(').next()?, said, &call.return_type) {
+        ("timezone", _, PgType::Timestamp) => Arc::new(local(PgTimeZone::parse(said).ok()?)),
         ("extract", "hour", PgType::Numeric(0)) => {
             numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
         }
@@ -82,11 +91,11 @@ fn weekday(local: i64) -> i64 {
 }
 
 /// Parses the field argument, which is already in lower case.
-fn unit(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
-    DateTimeUnit::named(a.text(0))
+fn unit_arg(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
+    DateTimeUnit::from_name(a.text(0))
 }
 
-fn no_unit(a: &CallArgs<'_>) -> DataFusionError {
+fn invalid_unit_error(a: &CallArgs<'_>) -> DataFusionError {
     let others = [
         "epoch",
         "dow",
@@ -98,17 +107,17 @@ fn no_unit(a: &CallArgs<'_>) -> DataFusionError {
         "timezone_hour",
         "timezone_minute",
     ];
-    match unit(a).is_some() || others.contains(&a.text(0)) {
-        true => unsupported(format!("the unit {} for type {}", quoted(a.text(0)), a.kind(1))),
-        false => fault(
+    match unit_arg(a).is_some() || others.contains(&a.text(0)) {
+        true => unsupported(format!("the unit {} for type {}", quote_value(a.text(0)), a.kind(1))),
+        false => pg_error(
             INVALID_VALUE,
-            format!("unit {} not recognized for type {}", quoted(a.text(0)), a.kind(1)),
+            format!("unit {} not recognized for type {}", quote_value(a.text(0)), a.kind(1)),
         ),
     }
 }
 
 /// Extracts a field from a time of day, or from the time part of an interval.
-fn of_clock(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>> {
+fn extract_from_time(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>> {
     let of_minute = |scale| Decimal { digits: (micros % MINUTE).into(), scale }.into();
     Some(match unit {
         DateTimeUnit::Microsecond => of_minute(0),
@@ -120,20 +129,20 @@ fn of_clock(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>> {
     })
 }
 
-fn of_time<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (kind, unit) = (a.kind(1), unit(a));
+fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (kind, unit) = (a.kind(1), unit_arg(a));
     let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
-    let local = a.clocks(1).local(moment);
+    let local = a.zone_for_arg(1).to_local(moment);
     let has_clock = *kind != PgType::Date || a.name() == "date_part";
     if let Some(part) =
-        unit.and_then(|unit| of_clock(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
+        unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
     {
         return Ok(part);
     }
-    let (date, has_zone) = (|| time::civil(local), *kind == PgType::Timestamptz);
+    let (date, has_zone) = (|| time::to_datetime(local), *kind == PgType::Timestamptz);
     Ok(match (unit, a.text(0)) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
-        _ if *kind == PgType::Time => return Err(no_unit(a)),
+        _ if *kind == PgType::Time => return Err(invalid_unit_error(a)),
         (Some(DateTimeUnit::Day), _) => date()?.day().into(),
         (Some(DateTimeUnit::Week), _) => date()?.iso_week().week().into(),
         (Some(DateTimeUnit::Month), _) => date()?.month().into(),
@@ -149,13 +158,13 @@ fn of_time<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         (_, "timezone") if has_zone => ((local - moment) / SECOND).into(),
         (_, "timezone_hour") if has_zone => ((local - moment) / HOUR).into(),
         (_, "timezone_minute") if has_zone => ((local - moment) % HOUR / MINUTE).into(),
-        _ => return Err(no_unit(a)),
+        _ => return Err(invalid_unit_error(a)),
     })
 }
 
-fn of_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let PgInterval { months, days, micros } = a.interval(1);
-    Ok(match (unit(a), a.text(0)) {
+    Ok(match (unit_arg(a), a.text(0)) {
         (_, "epoch") => {
             let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
             Decimal {
@@ -169,26 +178,31 @@ fn of_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         (Some(DateTimeUnit::Day), _) => days.into(),
         (Some(DateTimeUnit::Month), _) => (months % 12).into(),
         (Some(DateTimeUnit::Quarter), _) => (months % 12 / 3 + 1).into(),
-        (Some(unit), _) if unit >= DateTimeUnit::Year => (months / unit.length().months).into(),
-        (unit, _) => unit.and_then(|unit| of_clock(unit, micros)).ok_or_else(|| no_unit(a))?,
+        (Some(unit), _) if unit >= DateTimeUnit::Year => {
+            (months / unit.unit_interval().months).into()
+        }
+        (unit, _) => unit
+            .and_then(|unit| extract_from_time(unit, micros))
+            .ok_or_else(|| invalid_unit_error(a))?,
     })
 }
 
-fn truncated<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
-    let (unit, local) = (unit(a).ok_or_else(|| no_unit(a))?, zone.local(a.int(1)));
-    let (day, length) = (local.div_euclid(DAY), unit.length());
+fn date_trunc<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
+    let (unit, local) =
+        (unit_arg(a).ok_or_else(|| invalid_unit_error(a))?, zone.to_local(a.int(1)));
+    let (day, length) = (local.div_euclid(DAY), unit.unit_interval());
     ok(match unit {
         // Keep the current UTC offset.
         _ if unit < DateTimeUnit::Day => a.int(1) - local.rem_euclid(length.micros),
-        DateTimeUnit::Day => zone.moment(day * DAY),
-        DateTimeUnit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
+        DateTimeUnit::Day => zone.to_utc(day * DAY),
+        DateTimeUnit::Week => zone.to_utc((day - (day + 3).rem_euclid(7)) * DAY),
         _ => {
             // Centuries and millennia begin with their year 1.
             let (date, first) =
-                (time::civil(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
+                (time::to_datetime(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
             let months = date.year() * 12 + date.month0() as i32;
             let months = i64::from(months - (months - first) % length.months);
-            zone.moment(time::day(months / 12, months % 12 + 1, 1)?)
+            zone.to_utc(time::micros_from_ymd(months / 12, months % 12 + 1, 1)?)
         }
     })
 }

@@ -3,162 +3,180 @@
 use chrono::Datelike;
 use datafusion::error::Result;
 
-use super::{CallArgs, FunctionEntry, ok, rows};
-use crate::error::{INVALID_TIME, fault, quoted, unsupported};
-use crate::values::decimal::by_zero;
+use super::{CallArgs, FunctionEntry, ok, per_row};
+use crate::error::{INVALID_TIME, pg_error, quote_value, unsupported};
+use crate::values::decimal::division_by_zero;
 use crate::values::interval::DAYS_PER_MONTH;
 use crate::values::time::{DAY, HOUR, MINUTE, MONTHS, SECOND};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    rows("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
-    rows("+(int4, date) date", |a| ok(a.int(0) + a.int(1))),
-    rows("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
-    rows("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
-    rows("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
-    rows("+(date, interval) timestamp", |a| {
-        ok(a.interval(1).after(a.int(0) * DAY, PgTimeZone::UTC)?)
+    per_row("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
+    per_row("+(int4, date) date", |a| ok(a.int(0) + a.int(1))),
+    per_row("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
+    per_row("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
+    per_row("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
+    per_row("+(date, interval) timestamp", |a| {
+        ok(a.interval(1).add_to_timestamp(a.int(0) * DAY, PgTimeZone::UTC)?)
     }),
-    rows("+(interval, date) timestamp", |a| {
-        ok(a.interval(0).after(a.int(1) * DAY, PgTimeZone::UTC)?)
+    per_row("+(interval, date) timestamp", |a| {
+        ok(a.interval(0).add_to_timestamp(a.int(1) * DAY, PgTimeZone::UTC)?)
     }),
-    rows("-(date, interval) timestamp", |a| {
-        ok(a.interval(1).negated()?.after(a.int(0) * DAY, PgTimeZone::UTC)?)
+    per_row("-(date, interval) timestamp", |a| {
+        ok(a.interval(1).negate()?.add_to_timestamp(a.int(0) * DAY, PgTimeZone::UTC)?)
     }),
-    rows("+(STAMP, interval) STAMP", |a| ok(a.interval(1).after(a.int(0), a.clocks(0))?)),
-    rows("+(interval, STAMP) STAMP", |a| ok(a.interval(0).after(a.int(1), a.clocks(1))?)),
-    rows("-(STAMP, interval) STAMP", |a| {
-        ok(a.interval(1).negated()?.after(a.int(0), a.clocks(0))?)
+    per_row("+(STAMP, interval) STAMP", |a| {
+        ok(a.interval(1).add_to_timestamp(a.int(0), a.zone_for_arg(0))?)
     }),
-    rows("-(STAMP, STAMP) interval", |a| {
-        ok(PgInterval::between(a.int(0).saturating_sub(a.int(1)))?)
+    per_row("+(interval, STAMP) STAMP", |a| {
+        ok(a.interval(0).add_to_timestamp(a.int(1), a.zone_for_arg(1))?)
     }),
-    rows("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
-    rows("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
-    rows("-(time, time) interval", |a| ok(PgInterval::new(0, 0, a.int(0) - a.int(1))?)),
-    rows("+(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1))?)),
-    rows("-(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1).negated()?)?)),
-    rows("-(interval) interval", |a| ok(a.interval(0).negated()?)),
-    rows("*(interval, float8) interval", |a| ok(a.interval(0).scaled(|part| part * a.float(1))?)),
-    rows("*(float8, interval) interval", |a| ok(a.interval(1).scaled(|part| part * a.float(0))?)),
-    rows("/(interval, float8) interval", |a| {
+    per_row("-(STAMP, interval) STAMP", |a| {
+        ok(a.interval(1).negate()?.add_to_timestamp(a.int(0), a.zone_for_arg(0))?)
+    }),
+    per_row("-(STAMP, STAMP) interval", |a| {
+        ok(PgInterval::from_elapsed_micros(a.int(0).saturating_sub(a.int(1)))?)
+    }),
+    per_row("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
+    per_row("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
+    per_row("-(time, time) interval", |a| ok(PgInterval::new(0, 0, a.int(0) - a.int(1))?)),
+    per_row("+(interval, interval) interval", |a| ok(a.interval(0).try_add(a.interval(1))?)),
+    per_row("-(interval, interval) interval", |a| {
+        ok(a.interval(0).try_add(a.interval(1).negate()?)?)
+    }),
+    per_row("-(interval) interval", |a| ok(a.interval(0).negate()?)),
+    per_row("*(interval, float8) interval", |a| {
+        ok(a.interval(0).scale_by(|part| part * a.float(1))?)
+    }),
+    per_row("*(float8, interval) interval", |a| {
+        ok(a.interval(1).scale_by(|part| part * a.float(0))?)
+    }),
+    per_row("/(interval, float8) interval", |a| {
         if a.float(1) == 0.0 {
-            Err(by_zero())
+            Err(division_by_zero())
         } else {
-            ok(a.interval(0).scaled(|part| part / a.float(1))?)
+            ok(a.interval(0).scale_by(|part| part / a.float(1))?)
         }
     }),
-    rows("span of(interval) numeric.0", |a| ok(Decimal { digits: a.interval(0).span(), scale: 0 })),
-    rows("greatest of(interval...) interval", |a| {
-        ok(known(a).max_by_key(|interval| interval.span()))
-    })
-    .with_null(),
-    rows("least of(interval...) interval", |a| ok(known(a).min_by_key(|interval| interval.span())))
-        .with_null(),
-    rows("interval of(float8) interval", |a| {
-        ok(PgInterval::between(a.float(0).round_ties_even() as i64)?)
+    per_row("span of(interval) numeric.0", |a| {
+        ok(Decimal { digits: a.interval(0).total_micros(), scale: 0 })
     }),
-    rows("months of(interval) int8", |a| ok(a.interval(0).months)),
-    rows("days of(interval) int8", |a| ok(a.interval(0).days)),
-    rows("microseconds of(interval) numeric.0", |a| ok(a.interval(0).micros)),
-    rows("interval of(int8, int8, int8) interval", |a| {
+    per_row("greatest of(interval...) interval", |a| {
+        ok(non_null_intervals(a).max_by_key(|interval| interval.total_micros()))
+    })
+    .non_strict(),
+    per_row("least of(interval...) interval", |a| {
+        ok(non_null_intervals(a).min_by_key(|interval| interval.total_micros()))
+    })
+    .non_strict(),
+    per_row("interval of(float8) interval", |a| {
+        ok(PgInterval::from_elapsed_micros(a.float(0).round_ties_even() as i64)?)
+    }),
+    per_row("months of(interval) int8", |a| ok(a.interval(0).months)),
+    per_row("days of(interval) int8", |a| ok(a.interval(0).days)),
+    per_row("microseconds of(interval) numeric.0", |a| ok(a.interval(0).micros)),
+    per_row("interval of(int8, int8, int8) interval", |a| {
         ok(PgInterval::new(a.int(0), a.int(1), a.int(2))?)
     }),
-    rows("with precision(STAMP, int4) STAMP", |a| {
+    per_row("with precision(STAMP, int4) STAMP", |a| {
         let unit = 10_i64.pow(6 - a.int(1).clamp(0, 6) as u32);
         ok((a.int(0) + unit / 2).div_euclid(unit) * unit)
     }),
-    rows("justify_hours(interval) interval", |a| {
+    per_row("justify_hours(interval) interval", |a| {
         let PgInterval { months, days, micros } = a.interval(0);
-        let (days, micros) = justified(days.into(), micros, DAY);
+        let (days, micros) = justify_units(days.into(), micros, DAY);
         ok(PgInterval::new(months.into(), days, micros)?)
     }),
-    rows("justify_days(interval) interval", |a| {
+    per_row("justify_days(interval) interval", |a| {
         let PgInterval { months, days, micros } = a.interval(0);
-        let (months, days) = justified(months.into(), days.into(), DAYS_PER_MONTH.into());
+        let (months, days) = justify_units(months.into(), days.into(), DAYS_PER_MONTH.into());
         ok(PgInterval::new(months, days, micros)?)
     }),
-    rows("justify_interval(interval) interval", |a| {
-        let (span, month) = (a.interval(0).span(), i64::from(DAYS_PER_MONTH));
+    per_row("justify_interval(interval) interval", |a| {
+        let (span, month) = (a.interval(0).total_micros(), i64::from(DAYS_PER_MONTH));
         let days = (span / i128::from(DAY)) as i64;
         ok(PgInterval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
     }),
-    rows("timezone(text, timestamptz) timestamp", |a| ok(zone(a, 0)?.local(a.int(1)))),
-    rows("timezone(text, timestamp) timestamptz", |a| ok(zone(a, 0)?.moment(a.int(1)))),
-    rows("timezone(interval, timestamptz) timestamp", |a| {
-        ok(PgTimeZone::Fixed(a.interval(0).micros).local(a.int(1)))
+    per_row("timezone(text, timestamptz) timestamp", |a| ok(zone_arg(a, 0)?.to_local(a.int(1)))),
+    per_row("timezone(text, timestamp) timestamptz", |a| ok(zone_arg(a, 0)?.to_utc(a.int(1)))),
+    per_row("timezone(interval, timestamptz) timestamp", |a| {
+        ok(PgTimeZone::Fixed(a.interval(0).micros).to_local(a.int(1)))
     }),
-    rows("timezone(interval, timestamp) timestamptz", |a| {
-        ok(PgTimeZone::Fixed(a.interval(0).micros).moment(a.int(1)))
+    per_row("timezone(interval, timestamp) timestamptz", |a| {
+        ok(PgTimeZone::Fixed(a.interval(0).micros).to_utc(a.int(1)))
     }),
-    rows("age(STAMP, STAMP) interval", age),
-    rows("isfinite(timestamptz) bool", |_| ok(true)),
-    rows("isfinite(interval) bool", |_| ok(true)),
-    rows(
-        "make_date(int4, int4, int4) date",
-        |a| ok(time::day(a.int(0), a.int(1), a.int(2))? / DAY),
-    ),
-    rows("make_time(int4, int4, float8) time", |a| {
-        ok(time::clock(a.int(0), a.int(1), a.float(2))?)
+    per_row("age(STAMP, STAMP) interval", age),
+    per_row("isfinite(timestamptz) bool", |_| ok(true)),
+    per_row("isfinite(interval) bool", |_| ok(true)),
+    per_row("make_date(int4, int4, int4) date", |a| {
+        ok(time::micros_from_ymd(a.int(0), a.int(1), a.int(2))? / DAY)
     }),
-    rows("make_timestamp(int4, int4, int4, int4, int4, float8) timestamp", |a| ok(made(a)?)),
-    rows("make_timestamptz(int4, int4, int4, int4, int4, float8) timestamptz", |a| {
-        ok(a.zone().moment(made(a)?))
+    per_row("make_time(int4, int4, float8) time", |a| {
+        ok(time::micros_from_hms(a.int(0), a.int(1), a.float(2))?)
     }),
-    rows("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
-        ok(PgTimeZone::of_name(a.text(6))
-            .map_or_else(|| PgTimeZone::read(a.text(6)), Ok)?
-            .moment(made(a)?))
+    per_row("make_timestamp(int4, int4, int4, int4, int4, float8) timestamp", |a| {
+        ok(make_timestamp(a)?)
     }),
-    rows("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
+    per_row("make_timestamptz(int4, int4, int4, int4, int4, float8) timestamptz", |a| {
+        ok(a.zone().to_utc(make_timestamp(a)?))
+    }),
+    per_row("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
+        ok(PgTimeZone::from_datafusion_name(a.text(6))
+            .map_or_else(|| PgTimeZone::parse(a.text(6)), Ok)?
+            .to_utc(make_timestamp(a)?))
+    }),
+    per_row("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
         let micros = (a.int(4) * HOUR)
             .saturating_add(a.int(5) * MINUTE)
             .saturating_add((a.float(6) * SECOND as f64).round_ties_even() as i64);
         ok(PgInterval::new(a.int(0) * 12 + a.int(1), a.int(2) * 7 + a.int(3), micros)?)
     }),
-    rows("to_timestamp(float8) timestamptz", |a| match a.float(0) {
+    per_row("to_timestamp(float8) timestamptz", |a| match a.float(0) {
         seconds if seconds.is_finite() => ok((seconds.trunc() as i64)
             .saturating_mul(SECOND)
             .saturating_add((seconds.fract() * 1e6).round_ties_even() as i64)),
         _ => Err(time::out_of_range()),
     }),
-    rows("to_char(interval, text) text", written).growing(),
-    rows("to_timestamp(text, text) timestamptz", by_pattern),
-    rows("to_date(text, text) date", by_pattern),
+    per_row("to_char(interval, text) text", interval_to_char).growing(),
+    per_row("to_timestamp(text, text) timestamptz", parse_with_template),
+    per_row("to_date(text, text) date", parse_with_template),
 ];
 
 /// Returns the time zone that an argument names. The last zone is cached, because it rarely changes
 /// between rows.
-pub(super) fn zone(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
+pub(super) fn zone_arg(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
     thread_local! {
         static LAST: std::cell::RefCell<Option<(String, PgTimeZone)>> = const { std::cell::RefCell::new(None) };
     }
     LAST.with_borrow_mut(|last| match last {
         Some((name, zone)) if name == a.text(at) => Ok(*zone),
-        _ => Ok(last.insert((a.text(at).to_owned(), PgTimeZone::read(a.text(at))?)).1),
+        _ => Ok(last.insert((a.text(at).to_owned(), PgTimeZone::parse(a.text(at))?)).1),
     })
 }
 
-fn known<'a>(a: &CallArgs<'a>) -> impl Iterator<Item = PgInterval> + use<'a> {
+fn non_null_intervals<'a>(a: &CallArgs<'a>) -> impl Iterator<Item = PgInterval> + use<'a> {
     a.values.iter().filter(|value| !value.is_null()).map(PgValue::interval)
 }
 
 /// Carries as many small units into large units as possible, and gives both the same sign.
-fn justified(large: i64, small: i64, per_large: i64) -> (i64, i64) {
+fn justify_units(large: i64, small: i64, per_large: i64) -> (i64, i64) {
     let all = i128::from(large) * i128::from(per_large) + i128::from(small);
     ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
 }
 
-fn made(a: &CallArgs<'_>) -> Result<i64> {
-    Ok(time::day(a.int(0), a.int(1), a.int(2))? + time::clock(a.int(3), a.int(4), a.float(5))?)
+fn make_timestamp(a: &CallArgs<'_>) -> Result<i64> {
+    Ok(time::micros_from_ymd(a.int(0), a.int(1), a.int(2))?
+        + time::micros_from_hms(a.int(3), a.int(4), a.float(5))?)
 }
 
 /// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
 /// timestamp.
 fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (late, early) =
-        (a.clocks(0).local(a.int(0).max(a.int(1))), a.clocks(0).local(a.int(0).min(a.int(1))));
-    let (to, from) = (time::civil(late)?, time::civil(early)?);
+    let (late, early) = (
+        a.zone_for_arg(0).to_local(a.int(0).max(a.int(1))),
+        a.zone_for_arg(0).to_local(a.int(0).min(a.int(1))),
+    );
+    let (to, from) = (time::to_datetime(late)?, time::to_datetime(early)?);
     let micros = late.rem_euclid(DAY) - early.rem_euclid(DAY);
     let days = i64::from(to.day()) - i64::from(from.day()) - i64::from(micros < 0);
     let months = i64::from(to.year() - from.year()) * 12 + i64::from(to.month())
@@ -169,7 +187,7 @@ fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         days + if days < 0 { from.num_days_in_month().into() } else { 0 },
         micros.rem_euclid(DAY),
     )?;
-    ok(if a.int(0) < a.int(1) { age.negated()? } else { age })
+    ok(if a.int(0) < a.int(1) { age.negate()? } else { age })
 }
 
 /// The supported input template patterns, as (pattern, field index, maximum digits).
@@ -188,16 +206,20 @@ const WORDS: [(&str, usize, usize); 10] = [
 
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
-fn by_pattern<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, pattern) = (
         a.text(0).to_ascii_lowercase(),
         a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
     );
     let (mut text, mut rest) = (text.trim_ascii(), pattern.trim_ascii());
     let invalid = || {
-        fault(
+        pg_error(
             INVALID_TIME,
-            format!("{} does not match the format {}", quoted(a.text(0)), quoted(a.text(1))),
+            format!(
+                "{} does not match the format {}",
+                quote_value(a.text(0)),
+                quote_value(a.text(1))
+            ),
         )
     };
     let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
@@ -214,7 +236,7 @@ fn by_pattern<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             };
             let number: i64 =
                 text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
-            parts[place] = part_of(word, number, digits)?.ok_or_else(invalid)?;
+            parts[place] = template_field_value(word, number, digits)?.ok_or_else(invalid)?;
             (word.len(), digits)
         } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
         {
@@ -243,21 +265,21 @@ fn by_pattern<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         } else {
             return Err(unsupported(format!(
                 "the pattern {} for parsing dates and times",
-                quoted(a.text(1))
+                quote_value(a.text(1))
             )));
         };
         (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
     }
     let [year, month, day, hour, minute, second, micros] = parts;
-    let day = time::day(year, month, day)?;
+    let day = time::micros_from_ymd(year, month, day)?;
     let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
-    let clock = time::clock(hour, minute, second as f64)? + micros;
-    ok(if *a.gives() == PgType::Date { day / DAY } else { a.zone().moment(day + clock) })
+    let clock = time::micros_from_hms(hour, minute, second as f64)? + micros;
+    ok(if *a.return_type() == PgType::Date { day / DAY } else { a.zone().to_utc(day + clock) })
 }
 
 /// Implements `to_char` for the days and time of an interval. Patterns for other fields are
 /// rejected.
-fn written<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (PgInterval { days, micros, .. }, mut rest, mut out) =
         (a.interval(0), a.text(1), String::new());
     let words = [
@@ -301,7 +323,7 @@ fn written<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 /// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`
 /// if it is invalid for that pattern.
-fn part_of(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
+fn template_field_value(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
     Ok(Some(match (word, number) {
         ("yy", _) => number + if number < 70 { 2_000 } else { 1_900 },
         ("us" | "ms", _) => number * 10_i64.pow(6 - digits as u32),

@@ -41,25 +41,27 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 /// Returns the rules for one optimizer pass.
 pub fn rules() -> Vec<LogicalRuleRef> {
     let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
-    let spell = || own("spell_out_null_keys", spell_out_null_keys as fn(_) -> _);
+    let spell = || own("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
     let mut rules = vec![spell()];
     for rule in Optimizer::new().rules {
         match rule.name() {
             "extract_equijoin_predicate" => rules.extend([rule, spell()]),
             "push_down_filter" => rules.extend([
-                own("fence", fence),
+                own("fence", add_pushdown_barrier),
                 Arc::new(NormalizingPushdown(rule)),
-                own("unfence", unfence),
+                own("unfence", remove_pushdown_barrier),
             ]),
             "replace_distinct_aggregate"
             | "eliminate_join"
             | "eliminate_duplicated_expr"
-            | "optimize_projections" => rules.extend([own("forget_keys", forget_keys), rule]),
+            | "optimize_projections" => {
+                rules.extend([own("forget_keys", clear_functional_deps), rule])
+            }
             _ => rules.push(rule),
         }
     }
     rules.push(Arc::new(ExtractEquijoinPredicate::new()));
-    rules.push(own("order_by_each_key_once", order_by_each_key_once));
+    rules.push(own("order_by_each_key_once", dedup_aggregate_order_by));
     rules
 }
 
@@ -67,7 +69,7 @@ pub fn rules() -> Vec<LogicalRuleRef> {
 ///
 /// DataFusion still treats grouping keys as unique after joins, `unnest` or further grouping have
 /// made that false. It would then drop other keys from a sort or a grouping.
-pub(super) fn forget_keys(mut plan: LogicalPlan) -> RewriteResult {
+pub(super) fn clear_functional_deps(mut plan: LogicalPlan) -> RewriteResult {
     if plan.schema().functional_dependencies().is_empty() {
         return Ok(Transformed::no(plan));
     }
@@ -106,7 +108,7 @@ impl OptimizerRule for NormalizingPushdown {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> RewriteResult {
-        turn_comparisons(plan)?.transform_data(|plan| self.0.rewrite(plan, config))
+        normalize_comparisons(plan)?.transform_data(|plan| self.0.rewrite(plan, config))
     }
 }
 
@@ -115,7 +117,7 @@ impl OptimizerRule for NormalizingPushdown {
 ///
 /// DataFusion keeps only the strictest comparison on each column, and identifies it correctly only
 /// in that form. It would simplify `x = 1 AND 1 = x` to false.
-fn turn_comparisons(plan: LogicalPlan) -> RewriteResult {
+fn normalize_comparisons(plan: LogicalPlan) -> RewriteResult {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let turned = |part: &Expr| {
@@ -150,7 +152,7 @@ fn turn_comparisons(plan: LogicalPlan) -> RewriteResult {
     filter.predicate = data;
     // DataFusion merges this filter with those directly below it.
     Transformed::new_transformed(LogicalPlan::Filter(filter), transformed)
-        .transform_data(|plan| plan.map_children(turn_comparisons))
+        .transform_data(|plan| plan.map_children(normalize_comparisons))
 }
 
 /// Adds a no-op limit as a barrier for the duration of filter pushdown.
@@ -158,7 +160,7 @@ fn turn_comparisons(plan: LogicalPlan) -> RewriteResult {
 /// DataFusion pushes a predicate that references no column below any node but a limit. That is
 /// wrong for rows that are shared with other readers, and for an aggregate that returns a row for
 /// empty input.
-fn fence(plan: LogicalPlan) -> RewriteResult {
+fn add_pushdown_barrier(plan: LogicalPlan) -> RewriteResult {
     let is_fenced = match &plan {
         LogicalPlan::Aggregate(it) => matches!(it.group_expr[..], [] | [Expr::GroupingSet(_)]),
         other => matches!(other, LogicalPlan::Extension(_)),
@@ -173,7 +175,7 @@ fn fence(plan: LogicalPlan) -> RewriteResult {
     })
 }
 
-fn unfence(plan: LogicalPlan) -> RewriteResult {
+fn remove_pushdown_barrier(plan: LogicalPlan) -> RewriteResult {
     Ok(match plan {
         LogicalPlan::Limit(Limit { skip: None, fetch: None, input }) => {
             Transformed::yes(Arc::unwrap_or_clone(input))
@@ -186,7 +188,7 @@ fn unfence(plan: LogicalPlan) -> RewriteResult {
 ///
 /// A join has one null-equality setting for all its keys, and DataFusion ignores it when moving
 /// keys between joins. The filters become keys again at the end of each pass.
-pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> RewriteResult {
+pub(super) fn null_safe_keys_to_filters(plan: LogicalPlan) -> RewriteResult {
     match plan {
         LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
             let alike = |(left, right)| binary_expr(left, Operator::IsNotDistinctFrom, right);
@@ -200,7 +202,7 @@ pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> RewriteResult {
 
 /// Removes duplicate `ORDER BY` keys from aggregates. DataFusion fails on duplicates, and `DISTINCT
 /// ON` is implemented with such aggregates.
-fn order_by_each_key_once(plan: LogicalPlan) -> RewriteResult {
+fn dedup_aggregate_order_by(plan: LogicalPlan) -> RewriteResult {
     if !matches!(plan, LogicalPlan::Aggregate(_)) {
         return Ok(Transformed::no(plan));
     }

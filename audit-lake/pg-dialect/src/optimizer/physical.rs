@@ -49,34 +49,34 @@ impl PhysicalOptimizerRule for RewriteRule<PhysicalPlanRef> {
 /// Returns DataFusion's physical rules, interleaved with the workarounds.
 pub fn rules() -> Vec<PhysicalRuleRef> {
     let mut rules: Vec<PhysicalRuleRef> = vec![
-        Arc::new(RewriteRule("pad", pad)),
-        Arc::new(RewriteRule("hide_labels", hide_labels)),
-        Arc::new(RewriteRule("hide_running_orders", hide_running_orders)),
+        Arc::new(RewriteRule("pad", hide_null_padded_properties)),
+        Arc::new(RewriteRule("hide_labels", hide_union_constants)),
+        Arc::new(RewriteRule("hide_running_orders", hide_window_orderings)),
     ];
     // This rule computes results from unreliable statistics, such as that exactly one value remains
     // after `x = 1`.
     let reads_rows = |rule: &PhysicalRuleRef| rule.name() != "aggregate_statistics";
     for rule in PhysicalOptimizer::new().rules.into_iter().filter(reads_rows) {
         if rule.name().starts_with("FilterPushdown") {
-            rules.extend(fenced(rule));
+            rules.extend(with_filter_barriers(rule));
         } else if rule.name() == "SanityCheckPlan" {
-            rules.extend([Arc::new(RewriteRule("sort_again", sort_again)), rule]);
+            rules.extend([Arc::new(RewriteRule("sort_again", restore_required_sorts)), rule]);
         } else {
             rules.push(rule);
         }
     }
-    rules.push(Arc::new(RewriteRule("thin", thin)));
+    rules.push(Arc::new(RewriteRule("thin", dedup_semi_join_input)));
     rules
 }
 
 /// Surrounds DataFusion's filter pushdown rule with barriers at the nodes where pushdown is
 /// incorrect.
-fn fenced(rule: PhysicalRuleRef) -> [PhysicalRuleRef; 4] {
+fn with_filter_barriers(rule: PhysicalRuleRef) -> [PhysicalRuleRef; 4] {
     [
-        Arc::new(RewriteRule("fence", fence)),
-        Arc::new(RewriteRule("fence_waiting_joins", fence_waiting_joins)),
+        Arc::new(RewriteRule("fence", add_filter_barrier)),
+        Arc::new(RewriteRule("fence_waiting_joins", prevent_join_deadlock)),
         rule,
-        Arc::new(RewriteRule("unfence", unfence)),
+        Arc::new(RewriteRule("unfence", remove_filter_barrier)),
     ]
 }
 
@@ -94,15 +94,15 @@ impl ExecutionStrategy for FilterHints {
 
 /// Pushes `hints`, which are filters over the plan's columns, down to the file scans of an already
 /// optimized plan.
-pub fn hinted(
+pub fn push_down_hints(
     plan: PhysicalPlanRef,
     hints: Vec<Arc<dyn PhysicalExpr>>,
     config: &ConfigOptions,
 ) -> Result<PhysicalPlanRef> {
-    let rules = fenced(Arc::new(FilterPushdown::new_post_optimization()));
+    let rules = with_filter_barriers(Arc::new(FilterPushdown::new_post_optimization()));
     let plan = rules
         .iter()
-        .try_fold(FilterHints(hints).around(plan), |plan, rule| rule.optimize(plan, config))?;
+        .try_fold(FilterHints(hints).wrap_plan(plan), |plan, rule| rule.optimize(plan, config))?;
     Ok(plan.children().pop().cloned().unwrap_or(plan))
 }
 
@@ -118,7 +118,7 @@ impl ExecutionStrategy for PropertyBarrier {
 
 /// Hides the properties of inputs that an outer join or a grouping set pads with NULL. DataFusion
 /// assumes that a constant input column stays constant, and would not sort by it.
-fn pad(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn hide_null_padded_properties(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let kind = (plan.downcast_ref().map(HashJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(NestedLoopJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(SortMergeJoinExec::join_type));
@@ -128,8 +128,9 @@ fn pad(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
         return Ok(Transformed::no(plan));
     }
     let sides = plan.children().into_iter().map(Arc::clone).zip([JoinType::Left, JoinType::Right]);
-    let sides = sides
-        .map(|(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.around(side) });
+    let sides = sides.map(
+        |(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.wrap_plan(side) },
+    );
     let (sides, anew) =
         (sides.collect(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
     plan.replace_children(sides, anew).map(Transformed::yes)
@@ -138,14 +139,14 @@ fn pad(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
 /// Hides union columns that are constant within each input but differ between inputs. DataFusion
 /// would sort the inputs without such a column, and then let the first rows of one input displace
 /// those of the others.
-fn hide_labels(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn hide_union_constants(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let is_label =
         |it: &ConstExpr| !matches!(it.across_partitions, AcrossPartitions::Uniform(Some(_)));
     Ok(
         match plan.is::<UnionExec>()
             && plan.properties().eq_properties.constants().iter().any(is_label)
         {
-            true => Transformed::yes(PropertyBarrier.around(plan)),
+            true => Transformed::yes(PropertyBarrier.wrap_plan(plan)),
             false => Transformed::no(plan),
         },
     )
@@ -155,7 +156,7 @@ fn hide_labels(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
 ///
 /// DataFusion evaluates a window aggregate in reverse if that saves a sort, which reverses arrays.
 /// It also treats a running `max`, `min` or `count` as sorted, regardless of NULLs and partitions.
-fn hide_running_orders(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn hide_window_orderings(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let calls = (plan.downcast_ref().map(BoundedWindowAggExec::window_expr))
         .or(plan.downcast_ref().map(WindowAggExec::window_expr));
     let (mut is_ordered, mut runs) = (false, false);
@@ -166,14 +167,14 @@ fn hide_running_orders(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlan
     }
     let hidden = |plan, is_hidden| {
         Ok(Transformed::new_transformed(
-            if is_hidden { PropertyBarrier.around(plan) } else { plan },
+            if is_hidden { PropertyBarrier.wrap_plan(plan) } else { plan },
             is_hidden,
         ))
     };
     plan.map_children(|input| hidden(input, is_ordered))?.transform_data(|plan| hidden(plan, runs))
 }
 
-fn thin(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(plan)) };
     let read = |side, _: &PhysicalPlanRef| {
         let keys =
@@ -188,8 +189,11 @@ fn thin(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
             .chain(others.map(|it| it.index))
             .collect()
     };
-    let sides =
-        SemiJoinDedup::sides(*join.join_type(), [join.left(), join.right()].map(Arc::clone), read);
+    let sides = SemiJoinDedup::wrap_lookup_side(
+        *join.join_type(),
+        [join.left(), join.right()].map(Arc::clone),
+        read,
+    );
     plan.replace_children(sides.into(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
         .map(Transformed::yes)
 }
@@ -207,7 +211,7 @@ impl ExecutionStrategy for FilterBarrier {
     const PASSES_FILTERS: bool = false;
 }
 
-fn fence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn add_filter_barrier(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let repeats = |all: &[SchemaRef]| {
         let mut known = HashSet::new();
         !all.iter().flat_map(|schema| schema.fields()).all(|field| known.insert(field.name()))
@@ -219,7 +223,7 @@ fn fence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
         .map(AggregateExec::group_expr)
         .is_some_and(|keys| keys.is_empty() || !keys.is_single());
     Ok(match has_total || repeats(&[plan.schema()]) || inputs.chunks(side_by_side).any(repeats) {
-        true => Transformed::yes(FilterBarrier.around(plan)),
+        true => Transformed::yes(FilterBarrier.wrap_plan(plan)),
         false => Transformed::no(plan),
     })
 }
@@ -230,7 +234,7 @@ fn fence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
 /// have started. A partitioned join above it never starts a partition that it has no rows for, so
 /// the others would wait forever. The barrier keeps the filter from reaching the scans, and so the
 /// filter is not built.
-fn fence_waiting_joins(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn prevent_join_deadlock(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let mode =
         |plan: &PhysicalPlanRef| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
     if mode(&plan) != Some(PartitionMode::Partitioned) && !plan.is::<SortMergeJoinExec>() {
@@ -242,7 +246,7 @@ fn fence_waiting_joins(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlan
             Ok(Transformed::new(below, false, TreeNodeRecursion::Jump))
         }
         [gathered, streamed] if mode(&below) == Some(PartitionMode::CollectLeft) => {
-            let sides = vec![Arc::clone(gathered), FilterBarrier.around(Arc::clone(streamed))];
+            let sides = vec![Arc::clone(gathered), FilterBarrier.wrap_plan(Arc::clone(streamed))];
             below
                 .replace_children(sides, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
                 .map(Transformed::yes)
@@ -251,14 +255,14 @@ fn fence_waiting_joins(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlan
     })
 }
 
-fn unfence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn remove_filter_barrier(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let inside = plan.children().pop().filter(|_| plan.name() == FilterBarrier::NAME).cloned();
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
 }
 
 /// Sorts any input that lacks its required ordering. DataFusion removes a sort by a constant, later
 /// forgets that the key is constant, and would then reject its own plan.
-fn sort_again(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+fn restore_required_sorts(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let mut needed = plan.required_input_ordering().into_iter();
     plan.map_children(|input| match needed.next().flatten().map(|order| order.into_single()) {
         Some(order)

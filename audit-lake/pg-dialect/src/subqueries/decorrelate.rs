@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
     LogicalPlanBuilder as Builder, RecursiveQuery, SkipType, Union, lit, when,
 };
 
-use super::{Decorrelator, columns, outer};
+use super::{Decorrelator, column_exprs, outer_refs};
 use crate::error::unsupported;
 use crate::optimizer;
 
@@ -30,32 +30,33 @@ struct CorrelationDomain {
     columns: Vec<(Column, Column)>,
     /// Inside `WITH RECURSIVE`: the query's name and the rows of the previous iteration, which
     /// already have the domain's columns.
-    round: Option<(String, LogicalPlan)>,
+    iteration: Option<(String, LogicalPlan)>,
 }
 
 impl CorrelationDomain {
-    fn keys(&self) -> impl Iterator<Item = Expr> {
+    fn key_exprs(&self) -> impl Iterator<Item = Expr> {
         self.columns.iter().map(|(_, own)| Expr::Column(own.clone()))
     }
 
-    fn own(&self, outside: &Column) -> Option<&Column> {
+    fn column_for_outer_ref(&self, outside: &Column) -> Option<&Column> {
         self.columns.iter().find(|(known, _)| known == outside).map(|(_, own)| own)
     }
 
     fn is_read_by(&self, plan: &LogicalPlan) -> Result<bool> {
         let is_round = |node: &LogicalPlan| {
             Ok(
-                matches!((node, &self.round), (LogicalPlan::TableScan(scan), Some((name, _))) if scan.table_name.table() == name),
+                matches!((node, &self.iteration), (LogicalPlan::TableScan(scan), Some((name, _))) if scan.table_name.table() == name),
             )
         };
-        Ok(outer(plan)?.iter().any(|column| self.own(column).is_some()) || plan.exists(is_round)?)
+        Ok(outer_refs(plan)?.iter().any(|column| self.column_for_outer_ref(column).is_some())
+            || plan.exists(is_round)?)
     }
 
     /// Adds the domain's columns to the `PARTITION BY` of every window function in `expr`.
-    fn apart(&self, expr: Expr) -> Result<Expr> {
+    fn partition_windows(&self, expr: Expr) -> Result<Expr> {
         let apart = |mut part| {
             if let Expr::WindowFunction(call) = &mut part {
-                call.params.partition_by.extend(self.keys());
+                call.params.partition_by.extend(self.key_exprs());
             }
             Ok(Transformed::yes(part))
         };
@@ -63,12 +64,14 @@ impl CorrelationDomain {
     }
 
     /// Replaces the outer references in `expr` with the domain's columns.
-    fn inside(&self, expr: Expr) -> Result<Expr> {
+    fn replace_outer_refs(&self, expr: Expr) -> Result<Expr> {
         let read = |part| match &part {
-            Expr::OuterReferenceColumn(_, column) => Ok(self.own(column).map_or_else(
-                || Transformed::no(part.clone()),
-                |own| Transformed::yes(Expr::Column(own.clone())),
-            )),
+            Expr::OuterReferenceColumn(_, column) => {
+                Ok(self.column_for_outer_ref(column).map_or_else(
+                    || Transformed::no(part.clone()),
+                    |own| Transformed::yes(Expr::Column(own.clone())),
+                ))
+            }
             _ => Ok(Transformed::no(part)),
         };
         Ok(expr.transform_up(read)?.data)
@@ -78,7 +81,7 @@ impl CorrelationDomain {
 impl Decorrelator<'_> {
     /// Joins each row of `left` with its rows from the correlated `plan`. `from` supplies the
     /// values of the outer references.
-    pub(super) fn join(
+    pub(super) fn join_correlated(
         &mut self,
         left: LogicalPlan,
         from: &LogicalPlan,
@@ -86,27 +89,29 @@ impl Decorrelator<'_> {
         how: JoinType,
         filter: Option<Expr>,
     ) -> Result<LogicalPlan> {
-        let read: Vec<Column> =
-            outer(&plan)?.into_iter().filter(|column| from.schema().has_column(column)).collect();
+        let read: Vec<Column> = outer_refs(&plan)?
+            .into_iter()
+            .filter(|column| from.schema().has_column(column))
+            .collect();
         if read.is_empty() {
             return Builder::from(left).join_on(plan, how, [filter.unwrap_or(lit(true))])?.build();
         }
         let columns: Vec<(Column, Column)> =
-            read.into_iter().map(|column| (column, self.name())).collect();
+            read.into_iter().map(|column| (column, self.fresh_column())).collect();
         let values =
             columns.iter().map(|(outside, own)| Expr::Column(outside.clone()).alias(&own.name));
         let domain = CorrelationDomain {
-            plan: Builder::from(self.typing.plan_again(from)?)
+            plan: Builder::from(self.typing.clone_plan(from)?)
                 .project(values)?
                 .distinct()?
                 .build()?,
             columns,
-            round: None,
+            iteration: None,
         };
         let keys: (Vec<_>, Vec<_>) = domain.columns.iter().cloned().unzip();
         Builder::from(left)
             .join_detailed(
-                self.through(plan, &domain)?,
+                self.decorrelate(plan, &domain)?,
                 how,
                 keys,
                 filter,
@@ -117,29 +122,33 @@ impl Decorrelator<'_> {
 
     /// Rewrites `plan` to run for all rows of the domain at once. The result has the domain's
     /// columns in addition to its own.
-    fn through(&mut self, plan: LogicalPlan, domain: &CorrelationDomain) -> Result<LogicalPlan> {
+    fn decorrelate(
+        &mut self,
+        plan: LogicalPlan,
+        domain: &CorrelationDomain,
+    ) -> Result<LogicalPlan> {
         if !domain.is_read_by(&plan)? {
-            return Builder::from(self.typing.plan_again(&domain.plan)?).cross_join(plan)?.build();
+            return Builder::from(self.typing.clone_plan(&domain.plan)?).cross_join(plan)?.build();
         }
-        let plan = optimizer::spell_out_null_keys(plan)?.data;
-        let (names, own) = (NamePreserver::new(&plan), columns(&plan));
+        let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
+        let (names, own) = (NamePreserver::new(&plan), column_exprs(&plan));
         let exprs = plan
             .expressions()
             .into_iter()
-            .map(|expr| Ok(names.save(&expr).restore(domain.inside(expr)?)))
+            .map(|expr| Ok(names.save(&expr).restore(domain.replace_outer_refs(expr)?)))
             .collect::<Result<Vec<_>>>()?;
         let mut below = |input: &Arc<LogicalPlan>| {
-            self.through(LogicalPlan::clone(input), domain).map(Builder::from)
+            self.decorrelate(LogicalPlan::clone(input), domain).map(Builder::from)
         };
         match &plan {
             LogicalPlan::Projection(it) => {
-                below(&it.input)?.project(exprs.into_iter().chain(domain.keys()))?.build()
+                below(&it.input)?.project(exprs.into_iter().chain(domain.key_exprs()))?.build()
             }
             LogicalPlan::Filter(it) => {
-                below(&it.input)?.filter(domain.inside(it.predicate.clone())?)?.build()
+                below(&it.input)?.filter(domain.replace_outer_refs(it.predicate.clone())?)?.build()
             }
             LogicalPlan::Window(it) => {
-                let apart = |expr| Ok(names.save(&expr).restore(domain.apart(expr)?));
+                let apart = |expr| Ok(names.save(&expr).restore(domain.partition_windows(expr)?));
                 below(&it.input)?
                     .window(exprs.into_iter().map(apart).collect::<Result<Vec<_>>>()?)?
                     .build()
@@ -148,10 +157,10 @@ impl Decorrelator<'_> {
             LogicalPlan::Subquery(it) => below(&it.subquery)?.build(),
             LogicalPlan::Distinct(Distinct::All(input)) => below(input)?.distinct()?.build(),
             LogicalPlan::SubqueryAlias(it) => {
-                let named = columns(&it.input).into_iter().zip(it.schema.iter()).map(
+                let named = column_exprs(&it.input).into_iter().zip(it.schema.iter()).map(
                     |(column, (table, field))| column.alias_qualified(table.cloned(), field.name()),
                 );
-                below(&it.input)?.project(named.chain(domain.keys()))?.build()
+                below(&it.input)?.project(named.chain(domain.key_exprs()))?.build()
             }
             LogicalPlan::Unnest(it) => below(&it.input)?
                 .unnest_columns_with_options(it.exec_columns.clone(), it.options.clone())?
@@ -160,7 +169,7 @@ impl Decorrelator<'_> {
                 let each = it.inputs.iter().map(|input| {
                     Ok(Arc::new(
                         below(input)?
-                            .project(columns(input).into_iter().chain(domain.keys()))?
+                            .project(column_exprs(input).into_iter().chain(domain.key_exprs()))?
                             .build()?,
                     ))
                 });
@@ -171,19 +180,23 @@ impl Decorrelator<'_> {
             LogicalPlan::Aggregate(it)
                 if !it.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) =>
             {
-                self.groups(it, exprs, domain)
+                self.decorrelate_aggregate(it, exprs, domain)
             }
-            LogicalPlan::RecursiveQuery(it) => self.recursive(it, domain),
-            LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.round => Ok(rows.clone()),
-            LogicalPlan::Limit(it) => self.first_rows(it, domain),
+            LogicalPlan::RecursiveQuery(it) => self.decorrelate_recursive(it, domain),
+            LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.iteration => {
+                Ok(rows.clone())
+            }
+            LogicalPlan::Limit(it) => self.decorrelate_limit(it, domain),
             LogicalPlan::Join(it) if matches!(it.join_type, JoinType::Inner | JoinType::Left) => {
-                self.both(it, domain)?.project(own.into_iter().chain(domain.keys()))?.build()
+                self.decorrelate_join(it, domain)?
+                    .project(own.into_iter().chain(domain.key_exprs()))?
+                    .build()
             }
             _ => Err(unsupported("this correlated subquery; write it as a join")),
         }
     }
 
-    fn both(&mut self, it: &Join, domain: &CorrelationDomain) -> Result<Builder> {
+    fn decorrelate_join(&mut self, it: &Join, domain: &CorrelationDomain) -> Result<Builder> {
         let filter = it
             .on
             .iter()
@@ -191,17 +204,17 @@ impl Decorrelator<'_> {
             .chain(it.filter.clone())
             .reduce(Expr::and);
         let (left, filter) = (
-            Builder::from(self.through(LogicalPlan::clone(&it.left), domain)?),
-            filter.map(|filter| domain.inside(filter)).transpose()?,
+            Builder::from(self.decorrelate(LogicalPlan::clone(&it.left), domain)?),
+            filter.map(|filter| domain.replace_outer_refs(filter)).transpose()?,
         );
         let both = match domain.is_read_by(&it.right)? {
-            true => self.beside(
+            true => self.join_on_domain(
                 left,
                 LogicalPlan::clone(&it.right),
                 domain,
                 it.join_type,
                 filter,
-                Self::through,
+                Self::decorrelate,
             )?,
             false => left.join_on(
                 LogicalPlan::clone(&it.right),
@@ -214,7 +227,7 @@ impl Decorrelator<'_> {
 
     /// Joins `left` with `right`, as rewritten by `made`, on the domain's columns. `left` must
     /// already have these columns.
-    fn beside(
+    fn join_on_domain(
         &mut self,
         left: Builder,
         right: LogicalPlan,
@@ -225,7 +238,7 @@ impl Decorrelator<'_> {
     ) -> Result<Builder> {
         let right = made(self, right, domain)?;
         let (ours, theirs): (Vec<_>, Vec<_>) =
-            domain.columns.iter().map(|(_, own)| (own.clone(), self.name())).unzip();
+            domain.columns.iter().map(|(_, own)| (own.clone(), self.fresh_column())).unzip();
         let renamed = right.schema().columns().into_iter().map(|column| {
             match ours.iter().position(|own| *own == column) {
                 Some(at) => Expr::Column(column).alias(&theirs[at].name),
@@ -238,15 +251,16 @@ impl Decorrelator<'_> {
 
     /// Decorrelates an aggregate. Without `GROUP BY`, it returns a row even for domain values that
     /// have no input rows.
-    fn groups(
+    fn decorrelate_aggregate(
         &mut self,
         it: &Aggregate,
         mut exprs: Vec<Expr>,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         let aggregates = exprs.split_off(it.group_expr.len());
-        let rows = Builder::from(self.through(LogicalPlan::clone(&it.input), domain)?);
-        let groups = rows.aggregate(exprs.into_iter().chain(domain.keys()), aggregates)?.build()?;
+        let rows = Builder::from(self.decorrelate(LogicalPlan::clone(&it.input), domain)?);
+        let groups =
+            rows.aggregate(exprs.into_iter().chain(domain.key_exprs()), aggregates)?.build()?;
         if !it.group_expr.is_empty() {
             return Ok(groups);
         }
@@ -266,22 +280,22 @@ impl Decorrelator<'_> {
             .iter()
             .zip(it.schema.iter())
             .map(counted)
-            .chain(domain.keys().map(Ok))
+            .chain(domain.key_exprs().map(Ok))
             .collect::<Result<Vec<_>>>()?;
-        let each = Builder::from(self.typing.plan_again(&domain.plan)?);
-        self.beside(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
+        let each = Builder::from(self.typing.clone_plan(&domain.plan)?);
+        self.join_on_domain(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
             .project(all)?
             .build()
     }
 
-    fn recursive(
+    fn decorrelate_recursive(
         &mut self,
         it: &RecursiveQuery,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         let mut term = |term: &LogicalPlan, domain: &CorrelationDomain| {
-            Builder::from(self.through(term.clone(), domain)?)
-                .project(columns(term).into_iter().chain(domain.keys()))
+            Builder::from(self.decorrelate(term.clone(), domain)?)
+                .project(column_exprs(term).into_iter().chain(domain.key_exprs()))
         };
         let first = term(&it.static_term, domain)?;
         let last = Builder::scan(
@@ -310,7 +324,7 @@ impl Decorrelator<'_> {
             &CorrelationDomain {
                 plan: domain.plan.clone(),
                 columns: domain.columns.clone(),
-                round,
+                iteration: round,
             },
         )?;
         first.to_recursive_query(it.name.clone(), later.build()?, it.is_distinct)?.build()
@@ -318,7 +332,7 @@ impl Decorrelator<'_> {
 
     /// Decorrelates `LIMIT`, which applies separately to each domain row and follows the sort
     /// directly below it.
-    fn first_rows(&mut self, it: &Limit, domain: &CorrelationDomain) -> Result<LogicalPlan> {
+    fn decorrelate_limit(&mut self, it: &Limit, domain: &CorrelationDomain) -> Result<LogicalPlan> {
         let count = |count: &Option<Box<Expr>>| {
             count.as_deref().map(|count| {
                 if let Expr::Cast(cast) = count {
@@ -335,16 +349,20 @@ impl Decorrelator<'_> {
         else {
             return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
-        let (sorted, keys) =
-            self.ordered(&it.input)?.unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
-        let (name, number) = (self.name(), row_number().partition_by(domain.keys().collect()));
+        let (sorted, keys) = self
+            .expose_sort_keys(&it.input)?
+            .unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
+        let (name, number) =
+            (self.fresh_column(), row_number().partition_by(domain.key_exprs().collect()));
         let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
         let rows =
-            Builder::from(self.through(sorted, domain)?).window([number.alias(&name.name)])?;
+            Builder::from(self.decorrelate(sorted, domain)?).window([number.alias(&name.name)])?;
         let last = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
         let within = Expr::Column(name.clone())
             .gt(lit(skip as u64))
             .and(Expr::Column(name).lt_eq(lit(last)));
-        rows.filter(within)?.project(columns(&it.input).into_iter().chain(domain.keys()))?.build()
+        rows.filter(within)?
+            .project(column_exprs(&it.input).into_iter().chain(domain.key_exprs()))?
+            .build()
     }
 }

@@ -21,8 +21,8 @@ use datafusion::logical_expr::{
 };
 
 use super::error::unsupported;
-use super::typing::{TypeResolver, fields};
-use super::{MARK, has};
+use super::typing::{TypeResolver, row_fields};
+use super::{MARK, any_subexpr};
 use crate::materialize::MaterializedRows;
 
 /// The maximum number of subqueries in a plan that may be duplicated. Nested subqueries double at
@@ -30,7 +30,7 @@ use crate::materialize::MaterializedRows;
 const DOUBLED_SUBQUERIES_MAX: usize = 6;
 
 /// Returns the subquery if `expr` is a subquery expression.
-pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
+pub(super) fn as_subquery(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::ScalarSubquery(subquery) => Some(subquery),
         Expr::Exists(it) => Some(&it.subquery),
@@ -41,8 +41,8 @@ pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
 }
 
 /// Replaces subqueries with joins and applies the corrections in [`plan_fixups`].
-pub(super) fn joined(plan: LogicalPlan, typing: &TypeResolver) -> Result<LogicalPlan> {
-    let mut joiner = Decorrelator { typing, names: 0, uses: HashMap::new() };
+pub(super) fn rewrite_as_joins(plan: LogicalPlan, typing: &TypeResolver) -> Result<LogicalPlan> {
+    let mut joiner = Decorrelator { typing, name_count: 0, cte_uses: HashMap::new() };
     let mut later = vec![(plan.clone(), true)];
     while let Some((part, is_all)) = later.pop() {
         part.apply_with_subqueries(|node| {
@@ -50,7 +50,7 @@ pub(super) fn joined(plan: LogicalPlan, typing: &TypeResolver) -> Result<Logical
                 LogicalPlan::SubqueryAlias(it)
                     if it.alias.table().contains(&format!("{MARK}with")) =>
                 {
-                    joiner.uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
+                    joiner.cte_uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
                 }
                 // Count the recursive term twice, because every iteration reads it again.
                 LogicalPlan::RecursiveQuery(it) if is_all => {
@@ -61,22 +61,24 @@ pub(super) fn joined(plan: LogicalPlan, typing: &TypeResolver) -> Result<Logical
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    Ok(plan.transform_up_with_subqueries(|node| joiner.node(node).map(Transformed::yes))?.data)
+    Ok(plan
+        .transform_up_with_subqueries(|node| joiner.rewrite_node(node).map(Transformed::yes))?
+        .data)
 }
 
 struct Decorrelator<'t> {
     typing: &'t TypeResolver,
     /// The number of column names generated so far.
-    names: usize,
+    name_count: usize,
     /// The reference count and the shared rows of each `WITH` query.
-    uses: HashMap<String, (usize, MaterializedRows)>,
+    cte_uses: HashMap<String, (usize, MaterializedRows)>,
 }
 
-fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+fn column_exprs(plan: &LogicalPlan) -> Vec<Expr> {
     plan.schema().iter().map(Expr::from).collect()
 }
 
-fn own_outer(node: &LogicalPlan, found: &mut Vec<Column>) -> Result<TreeNodeRecursion> {
+fn collect_outer_refs(node: &LogicalPlan, found: &mut Vec<Column>) -> Result<TreeNodeRecursion> {
     node.apply_expressions(|expr| {
         expr.apply(|part| {
             if let Expr::OuterReferenceColumn(_, column) = part
@@ -91,53 +93,54 @@ fn own_outer(node: &LogicalPlan, found: &mut Vec<Column>) -> Result<TreeNodeRecu
 
 /// Returns a plan's outer references. Any subqueries that remain in the plan refer only to its own
 /// rows.
-fn outer(plan: &LogicalPlan) -> Result<Vec<Column>> {
+fn outer_refs(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut found = Vec::new();
-    plan.apply(|node| own_outer(node, &mut found))?;
+    plan.apply(|node| collect_outer_refs(node, &mut found))?;
     Ok(found)
 }
 
 /// Returns true if all outer references are in a single filter directly below the projection.
-fn is_simple(plan: &LogicalPlan) -> Result<bool> {
+fn has_simple_correlation(plan: &LogicalPlan) -> Result<bool> {
     let mut own = Vec::new();
-    own_outer(plan, &mut own)?;
+    collect_outer_refs(plan, &mut own)?;
     Ok(match plan {
-        LogicalPlan::Projection(all) => own.is_empty() && is_simple(&all.input)?,
+        LogicalPlan::Projection(all) => own.is_empty() && has_simple_correlation(&all.input)?,
         LogicalPlan::Filter(filter) => {
-            outer(&filter.input)?.is_empty()
-                && (own.is_empty() || !has(&filter.predicate, |part| of(part).is_some()))
+            outer_refs(&filter.input)?.is_empty()
+                && (own.is_empty()
+                    || !any_subexpr(&filter.predicate, |part| as_subquery(part).is_some()))
         }
-        other => outer(other)?.is_empty(),
+        other => outer_refs(other)?.is_empty(),
     })
 }
 
 /// Returns true if `value` is a scalar computed from columns of the immediately enclosing query
 /// only.
-fn is_key(value: &Expr) -> bool {
-    value.any_column_refs() && !value.contains_outer() && fields(value).is_none()
+fn is_join_key(value: &Expr) -> bool {
+    value.any_column_refs() && !value.contains_outer() && row_fields(value).is_none()
 }
 
 /// Returns true if a plan has no outer references and is small enough to duplicate.
-fn can_be_doubled(plan: &LogicalPlan) -> Result<bool> {
+fn can_duplicate(plan: &LogicalPlan) -> Result<bool> {
     let mut subqueries = 0;
     plan.apply_with_subqueries(|node| {
         subqueries += usize::from(matches!(node, LogicalPlan::Subquery(_)));
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(subqueries <= DOUBLED_SUBQUERIES_MAX && outer(plan)?.is_empty())
+    Ok(subqueries <= DOUBLED_SUBQUERIES_MAX && outer_refs(plan)?.is_empty())
 }
 
 /// Returns true if DataFusion evaluates this subquery as PostgreSQL does.
-fn is_for_engine(
+fn is_natively_supported(
     expr: &Expr,
     subquery: &Subquery,
     around: &DFSchema,
     place: SubqueryPosition,
 ) -> Result<bool> {
-    let read = outer(&subquery.subquery)?;
+    let read = outer_refs(&subquery.subquery)?;
     let is_near = place != SubqueryPosition::Value
         && read.iter().all(|column| around.has_column(column))
-        && is_simple(&subquery.subquery)?;
+        && has_simple_correlation(&subquery.subquery)?;
     Ok(match expr {
         Expr::ScalarSubquery(_) => read.is_empty(),
         Expr::Exists(_) => is_near,
@@ -149,15 +152,15 @@ fn is_for_engine(
 }
 
 impl Decorrelator<'_> {
-    fn name(&mut self) -> Column {
-        self.names += 1;
-        Column::new_unqualified(format!("{MARK}{}", self.names))
+    fn fresh_column(&mut self) -> Column {
+        self.name_count += 1;
+        Column::new_unqualified(format!("{MARK}{}", self.name_count))
     }
 
-    fn node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+    fn rewrite_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         let node = match node {
-            LogicalPlan::Join(join) => return self.join_of(join),
-            other => self.step(other)?,
+            LogicalPlan::Join(join) => return self.rewrite_join(join),
+            other => self.fix_up_node(other)?,
         };
         let is_host = matches!(
             node,
@@ -172,16 +175,20 @@ impl Decorrelator<'_> {
         else {
             return Ok(node);
         };
-        if !node.expressions().iter().any(|expr| has(expr, |part| of(part).is_some())) {
+        if !node
+            .expressions()
+            .iter()
+            .any(|expr| any_subexpr(expr, |part| as_subquery(part).is_some()))
+        {
             return Ok(node);
         }
-        let rows = plan_fixups::settled(rows, MaterializedRows::default())?;
+        let rows = plan_fixups::materialize_if_unstable(rows, MaterializedRows::default())?;
         let (mut wider, names, is_filter) =
             (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
         let mut exprs = Vec::new();
         for expr in node.expressions() {
             let name = names.save(&expr);
-            exprs.push(name.restore(self.expr(
+            exprs.push(name.restore(self.replace_subqueries(
                 expr,
                 &rows,
                 &mut wider,
@@ -193,18 +200,20 @@ impl Decorrelator<'_> {
             let rows = node.inputs().into_iter().cloned().collect();
             return if is_filter { node.with_new_exprs(exprs, rows) } else { Ok(node) };
         }
-        Builder::from(node.with_new_exprs(exprs, vec![wider])?).project(columns(&node))?.build()
+        Builder::from(node.with_new_exprs(exprs, vec![wider])?)
+            .project(column_exprs(&node))?
+            .build()
     }
 
     /// Replaces the subqueries in `expr` with columns, which it joins onto `wider`.
-    fn expr(
+    fn replace_subqueries(
         &mut self,
         expr: Expr,
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
         place: SubqueryPosition,
     ) -> Result<Expr> {
-        if !has(&expr, |part| of(part).is_some()) {
+        if !any_subexpr(&expr, |part| as_subquery(part).is_some()) {
             return Ok(expr);
         }
         let inner = match &expr {
@@ -212,13 +221,15 @@ impl Decorrelator<'_> {
             _ => SubqueryPosition::Value,
         };
         let expr = expr
-            .map_children(|part| self.expr(part, rows, wider, inner).map(Transformed::yes))?
+            .map_children(|part| {
+                self.replace_subqueries(part, rows, wider, inner).map(Transformed::yes)
+            })?
             .data;
-        let Some(subquery) = of(&expr) else { return Ok(expr) };
-        if is_for_engine(&expr, subquery, rows.schema(), place)? {
+        let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
+        if is_natively_supported(&expr, subquery, rows.schema(), place)? {
             // DataFusion considers two row values equal even if they contain a NULL.
             let row = if let Expr::InSubquery(it) = &expr {
-                fields(&it.expr).unwrap_or_default()
+                row_fields(&it.expr).unwrap_or_default()
             } else {
                 &[]
             };
@@ -229,31 +240,33 @@ impl Decorrelator<'_> {
         }
         let plan = LogicalPlan::clone(&subquery.subquery);
         match &expr {
-            Expr::InSubquery(it) if is_key(&it.expr) && can_be_doubled(&plan)? => {
-                let is_in = self.looked_up(Expr::clone(&it.expr), plan, wider)?;
+            Expr::InSubquery(it) if is_join_key(&it.expr) && can_duplicate(&plan)? => {
+                let is_in = self.in_subquery_as_join(Expr::clone(&it.expr), plan, wider)?;
                 Ok(if it.negated { not(is_in) } else { is_in })
             }
-            _ => self.answered(&expr, plan, rows, wider),
+            _ => self.subquery_as_aggregate(&expr, plan, rows, wider),
         }
     }
 
     /// Evaluates `value IN (plan)` with an equijoin. Without a match, the result is NULL if the
     /// subquery has rows and either `value` or one of the rows is NULL.
-    fn looked_up(
+    fn in_subquery_as_join(
         &mut self,
         value: Expr,
         plan: LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let (own, found, any_null) = (self.name(), self.name(), self.name());
-        let rows = Builder::from(plan_fixups::settled(plan, MaterializedRows::default())?);
-        let item = columns(rows.plan()).into_iter().next().unwrap_or_default();
+        let (own, found, any_null) =
+            (self.fresh_column(), self.fresh_column(), self.fresh_column());
+        let rows =
+            Builder::from(plan_fixups::materialize_if_unstable(plan, MaterializedRows::default())?);
+        let item = column_exprs(rows.plan()).into_iter().next().unwrap_or_default();
         let any_null = [bool_or(item.clone().is_null()).alias(any_null.name)];
         // NULL where there is no row.
         let any_null =
             scalar_subquery(rows.clone().aggregate(Vec::<Expr>::new(), any_null)?.build()?.into());
         let items = rows.project([item.alias(&found.name)])?.distinct()?.build()?;
-        let with_value = columns(wider).into_iter().chain([value.alias(&own.name)]);
+        let with_value = column_exprs(wider).into_iter().chain([value.alias(&own.name)]);
         let (own, found) = (Expr::Column(own), Expr::Column(found));
         let around = Builder::from(wider.clone()).project(with_value)?;
         *wider = around.join_on(items, JoinType::Left, [own.clone().eq(found.clone())])?.build()?;
@@ -262,16 +275,16 @@ impl Decorrelator<'_> {
     }
 
     /// Evaluates a subquery as one row of aggregates for each row of its domain.
-    fn answered(
+    fn subquery_as_aggregate(
         &mut self,
         expr: &Expr,
         plan: LogicalPlan,
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let (first, second) = (self.name(), self.name());
+        let (first, second) = (self.fresh_column(), self.fresh_column());
         let (one, other, own) =
-            (Expr::Column(first.clone()), Expr::Column(second.clone()), columns(&plan));
+            (Expr::Column(first.clone()), Expr::Column(second.clone()), column_exprs(&plan));
         let decided = |is_any: bool| {
             when(one.clone(), lit(is_any))
                 .when(other.clone(), Expr::default())
@@ -288,7 +301,7 @@ impl Decorrelator<'_> {
         };
         let aggregates = match compared {
             Some(value) => {
-                let holds = self.held(value, operator, own, wider.schema())?;
+                let holds = self.compare_with_row(value, operator, own, wider.schema())?;
                 [
                     bool_or(if is_any { holds.clone() } else { not(holds.clone()) }),
                     bool_or(holds.is_null()),
@@ -308,18 +321,19 @@ impl Decorrelator<'_> {
             )?
             .build()?;
         // The compared value may contain the result of another subquery.
-        let from = if outer(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
-            *wider = plan_fixups::settled(wider.clone(), MaterializedRows::default())?;
+        let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
+            *wider =
+                plan_fixups::materialize_if_unstable(wider.clone(), MaterializedRows::default())?;
             wider.clone()
         } else {
             rows.clone()
         };
-        *wider = self.join(wider.clone(), &from, plan, JoinType::Left, None)?;
+        *wider = self.join_correlated(wider.clone(), &from, plan, JoinType::Left, None)?;
         match expr {
-            Expr::ScalarSubquery(_) => self.typing.at(wider.schema()).call(
+            Expr::ScalarSubquery(_) => self.typing.context_for(wider.schema()).resolve_call(
                 "case when",
                 vec![
-                    self.typing.at(wider.schema()).call("one row", vec![other])?,
+                    self.typing.context_for(wider.schema()).resolve_call("one row", vec![other])?,
                     one,
                     Expr::default(),
                 ],
@@ -330,7 +344,7 @@ impl Decorrelator<'_> {
     }
 
     /// Builds the comparison between an outer value and a row of the subquery.
-    fn held(
+    fn compare_with_row(
         &self,
         value: &Expr,
         operator: Operator,
@@ -346,7 +360,7 @@ impl Decorrelator<'_> {
         };
         let (value, row) =
             (value.clone().transform_up(outside)?.data, row.into_iter().next().unwrap_or_default());
-        let Some(values) = fields(&value) else { return Ok(binary_expr(value, operator, row)) };
+        let Some(values) = row_fields(&value) else { return Ok(binary_expr(value, operator, row)) };
         if !matches!(operator, Operator::Eq | Operator::NotEq) {
             return Err(unsupported(format!("{operator} between a row and a subquery")));
         }
@@ -360,7 +374,7 @@ impl Decorrelator<'_> {
 
     /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
     /// references.
-    fn join_of(&mut self, join: Join) -> Result<LogicalPlan> {
+    fn rewrite_join(&mut self, join: Join) -> Result<LogicalPlan> {
         let unwrapped = |node| {
             Ok(if let LogicalPlan::Subquery(it) = node {
                 Transformed::yes(Arc::unwrap_or_clone(it.subquery))
@@ -369,14 +383,15 @@ impl Decorrelator<'_> {
             })
         };
         let right = LogicalPlan::clone(&join.right).transform_up(unwrapped)?.data;
-        let Some(filter) = join.filter.clone().filter(|it| has(it, |part| of(part).is_some()))
+        let Some(filter) =
+            join.filter.clone().filter(|it| any_subexpr(it, |part| as_subquery(part).is_some()))
         else {
-            return self.lateral(Join { right: Arc::new(right), ..join });
+            return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
         let (mut sides, mut is_left_over) = ([LogicalPlan::clone(&join.left), right], false);
         let answered = |part: Expr| {
-            let Some(subquery) = of(&part) else { return Ok(Transformed::no(part)) };
-            let mut read = outer(&subquery.subquery)?;
+            let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
+            let mut read = outer_refs(&subquery.subquery)?;
             read.extend(part.column_refs().into_iter().cloned());
             read.retain(|column| join.schema.has_column(column) || column.name.starts_with(MARK));
             let has_all = |side: &&mut LogicalPlan| {
@@ -386,8 +401,10 @@ impl Decorrelator<'_> {
                 is_left_over = true;
                 return Ok(Transformed::no(part));
             };
-            *side = plan_fixups::settled(side.clone(), MaterializedRows::default())?;
-            self.expr(part, &side.clone(), side, SubqueryPosition::Value).map(Transformed::yes)
+            *side =
+                plan_fixups::materialize_if_unstable(side.clone(), MaterializedRows::default())?;
+            self.replace_subqueries(part, &side.clone(), side, SubqueryPosition::Value)
+                .map(Transformed::yes)
         };
         let filter = filter.transform_up(answered)?.data;
         if is_left_over && join.join_type != JoinType::Inner {
@@ -395,24 +412,31 @@ impl Decorrelator<'_> {
         }
         let (later, now): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
             .into_iter()
-            .partition(|it| is_left_over && has(it, |part| of(part).is_some()));
+            .partition(|it| is_left_over && any_subexpr(it, |part| as_subquery(part).is_some()));
         let [left, right] = sides.map(Arc::new);
         let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &join.join_type)?);
         let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
-        let mut plan =
-            self.lateral(Join { left, right, filter: conjunction(now), schema, ..join })?;
+        let mut plan = self.rewrite_lateral_join(Join {
+            left,
+            right,
+            filter: conjunction(now),
+            schema,
+            ..join
+        })?;
         if let Some(later) = conjunction(later) {
-            plan = self.node(Builder::from(plan).filter(later)?.build()?)?;
+            plan = self.rewrite_node(Builder::from(plan).filter(later)?.build()?)?;
         }
         Builder::from(plan).project(all)?.build()
     }
 
-    fn lateral(&mut self, join: Join) -> Result<LogicalPlan> {
-        if !outer(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
+    fn rewrite_lateral_join(&mut self, join: Join) -> Result<LogicalPlan> {
+        if !outer_refs(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
             return Ok(LogicalPlan::Join(join));
         }
-        let left =
-            plan_fixups::settled(LogicalPlan::clone(&join.left), MaterializedRows::default())?;
+        let left = plan_fixups::materialize_if_unstable(
+            LogicalPlan::clone(&join.left),
+            MaterializedRows::default(),
+        )?;
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }
@@ -423,7 +447,7 @@ impl Decorrelator<'_> {
             .map(|(left, right)| left.eq(right))
             .chain(join.filter)
             .reduce(Expr::and);
-        Builder::from(self.join(
+        Builder::from(self.join_correlated(
             left.clone(),
             &left,
             LogicalPlan::clone(&join.right),

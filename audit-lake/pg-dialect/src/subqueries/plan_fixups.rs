@@ -13,25 +13,28 @@ use datafusion::logical_expr::{
     build_join_schema,
 };
 
-use super::{Decorrelator, columns, of, outer};
+use super::{Decorrelator, as_subquery, column_exprs, outer_refs};
 use crate::error::unsupported;
 use crate::materialize::MaterializedRows;
 use crate::values::PgType;
-use crate::{MARK, has};
+use crate::{MARK, any_subexpr};
 
 /// Aggregates whose result does not depend on row order, except for floating-point input.
 const STEADY: [&str; 7] = ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
 
 /// Prepares a plan that is read more than once. Materializes it if a second execution could return
 /// different rows.
-pub(super) fn settled(plan: LogicalPlan, once: MaterializedRows) -> Result<LogicalPlan> {
+pub(super) fn materialize_if_unstable(
+    plan: LogicalPlan,
+    once: MaterializedRows,
+) -> Result<LogicalPlan> {
     let (mut may_differ, mut rounds, mut reads_round) = (false, Vec::new(), false);
     plan.apply_with_subqueries(|node| {
         let is_unsteady = |part: &Expr| match part {
             Expr::AggregateFunction(call) => !STEADY.contains(&call.func.name()),
             other => other.is_volatile_node(),
         };
-        may_differ |= node.expressions().iter().any(|expr| has(expr, is_unsteady));
+        may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_unsteady));
         match node {
             // A lake table, or an already materialized plan.
             LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_some() => {
@@ -55,38 +58,47 @@ pub(super) fn settled(plan: LogicalPlan, once: MaterializedRows) -> Result<Logic
     })?;
     // A correlated plan, or one that reads a recursion's previous iteration, is meant to return
     // different rows each time.
-    Ok(if may_differ && !reads_round && outer(&plan)?.is_empty() { once.of(plan) } else { plan })
+    Ok(if may_differ && !reads_round && outer_refs(&plan)?.is_empty() {
+        once.wrap_plan(plan)
+    } else {
+        plan
+    })
 }
 
 impl Decorrelator<'_> {
-    pub(super) fn step(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+    pub(super) fn fix_up_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         match node {
             LogicalPlan::Sort(mut sort) => {
                 for key in &mut sort.expr {
-                    key.expr =
-                        self.typing.at(sort.input.schema()).rank(std::mem::take(&mut key.expr))?;
+                    key.expr = self
+                        .typing
+                        .context_for(sort.input.schema())
+                        .sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
                 }
                 if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
-                    return self.with_what_is_read(sort);
+                    return self.add_sort_subquery_columns(sort);
                 }
                 // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
                 // it again.
-                let (all, plan) = (columns(&sort.input), LogicalPlan::Sort(sort));
-                Builder::from(self.ordered(&plan)?.map_or(plan, |(plan, _)| plan))
+                let (all, plan) = (column_exprs(&sort.input), LogicalPlan::Sort(sort));
+                Builder::from(self.expose_sort_keys(&plan)?.map_or(plan, |(plan, _)| plan))
                     .project(all)?
                     .build()
             }
             LogicalPlan::SubqueryAlias(mut it) => {
-                if let Some((2.., once)) = self.uses.get(it.alias.table()) {
-                    it.input = Arc::new(settled(Arc::unwrap_or_clone(it.input), once.clone())?);
+                if let Some((2.., once)) = self.cte_uses.get(it.alias.table()) {
+                    it.input = Arc::new(materialize_if_unstable(
+                        Arc::unwrap_or_clone(it.input),
+                        once.clone(),
+                    )?);
                 }
                 Ok(LogicalPlan::SubqueryAlias(it))
             }
-            LogicalPlan::Distinct(Distinct::On(it)) => self.with_answers_below(it),
-            LogicalPlan::Aggregate(it) => self.gathered_in_order(it),
-            LogicalPlan::Window(it) => self.counted_in_order(it),
+            LogicalPlan::Distinct(Distinct::On(it)) => self.precompute_distinct_on(it),
+            LogicalPlan::Aggregate(it) => self.order_aggregate_by_input(it),
+            LogicalPlan::Window(it) => self.order_window_by_input(it),
             LogicalPlan::RecursiveQuery(it) => {
-                keeps_decimals(&it).map(|()| LogicalPlan::RecursiveQuery(it))
+                check_recursive_precision(&it).map(|()| LogicalPlan::RecursiveQuery(it))
             }
             other => Ok(other),
         }
@@ -94,14 +106,18 @@ impl Decorrelator<'_> {
 
     /// Adds the columns that subqueries in sort keys refer to. DataFusion keeps only the columns
     /// that the keys refer to directly.
-    fn with_what_is_read(&mut self, sort: Sort) -> Result<LogicalPlan> {
+    fn add_sort_subquery_columns(&mut self, sort: Sort) -> Result<LogicalPlan> {
         let (LogicalPlan::Projection(shown), mut read) = (sort.input.as_ref(), Vec::new()) else {
             return Ok(LogicalPlan::Sort(sort));
         };
         for key in &sort.expr {
             key.expr.apply(|part| {
                 read.extend(
-                    of(part).map(|it| outer(&it.subquery)).transpose()?.into_iter().flatten(),
+                    as_subquery(part)
+                        .map(|it| outer_refs(&it.subquery))
+                        .transpose()?
+                        .into_iter()
+                        .flatten(),
                 );
                 Ok(TreeNodeRecursion::Continue)
             })?;
@@ -123,22 +139,22 @@ impl Decorrelator<'_> {
             .project(shown.expr.iter().cloned().chain(missing))?
             .build()?;
         let sorted =
-            self.node(LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }))?;
-        Builder::from(sorted).project(columns(&sort.input))?.build()
+            self.rewrite_node(LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }))?;
+        Builder::from(sorted).project(column_exprs(&sort.input))?.build()
     }
 
     /// Moves subqueries and volatile keys of `DISTINCT ON` into columns of its input. DataFusion
     /// does not support subqueries there, and would evaluate a volatile key again for the select
     /// list.
-    fn with_answers_below(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
+    fn precompute_distinct_on(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
         let mut answers: Vec<(Expr, Column)> = Vec::new();
         let drawn: Vec<Expr> = it.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
         let mut below = |part: Expr| {
-            if of(&part).is_none() && !drawn.contains(&part) {
+            if as_subquery(&part).is_none() && !drawn.contains(&part) {
                 return Ok(Transformed::no(part));
             }
             let at = answers.iter().position(|(known, _)| *known == part).unwrap_or_else(|| {
-                answers.push((part, self.name()));
+                answers.push((part, self.fresh_column()));
                 answers.len() - 1
             });
             Ok(Transformed::yes(Expr::Column(answers[at].1.clone())))
@@ -150,16 +166,16 @@ impl Decorrelator<'_> {
         }
         let wider = |rows: LogicalPlan| {
             let answers = answers.iter().map(|(answer, name)| answer.clone().alias(&name.name));
-            let all: Vec<Expr> = columns(&rows).into_iter().chain(answers).collect();
-            self.node(Builder::from(rows).project(all)?.build()?).map(Transformed::yes)
+            let all: Vec<Expr> = column_exprs(&rows).into_iter().chain(answers).collect();
+            self.rewrite_node(Builder::from(rows).project(all)?.build()?).map(Transformed::yes)
         };
         node.data.map_children(wider)?.data.recompute_schema()
     }
 
     /// Returns aliased expressions that compute `keys`, and sort keys that refer to those columns.
-    fn as_columns(&mut self, keys: &[SortExpr]) -> (Vec<Expr>, Vec<SortExpr>) {
+    fn sort_keys_as_columns(&mut self, keys: &[SortExpr]) -> (Vec<Expr>, Vec<SortExpr>) {
         let named = |key: &SortExpr| {
-            let name = self.name();
+            let name = self.fresh_column();
             (key.expr.clone().alias(&name.name), key.with_expr(Expr::Column(name)))
         };
         keys.iter().map(named).unzip()
@@ -167,19 +183,19 @@ impl Decorrelator<'_> {
 
     /// Returns `plan` with extra columns for its sort keys, together with the keys. Returns `None`
     /// if its rows are unordered.
-    pub(super) fn ordered(
+    pub(super) fn expose_sort_keys(
         &mut self,
         plan: &LogicalPlan,
     ) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
         let input = match plan {
             LogicalPlan::Sort(sort) => {
-                let (named, keys) = self.as_columns(&sort.expr);
+                let (named, keys) = self.sort_keys_as_columns(&sort.expr);
                 let rows = Builder::from(LogicalPlan::clone(&sort.input))
-                    .project(columns(&sort.input).into_iter().chain(named))?;
+                    .project(column_exprs(&sort.input).into_iter().chain(named))?;
                 return Ok(Some((rows.sort_with_limit(keys.clone(), sort.fetch)?.build()?, keys)));
             }
             LogicalPlan::Distinct(Distinct::On(it)) if let Some(own) = &it.sort_expr => {
-                let (named, keys) = self.as_columns(own);
+                let (named, keys) = self.sort_keys_as_columns(own);
                 let all = it.select_expr.iter().cloned().chain(named).collect();
                 let wider = DistinctOn::try_new(
                     it.on_expr.clone(),
@@ -190,8 +206,8 @@ impl Decorrelator<'_> {
                 return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
             }
             // All readers of a materialized plan see the same columns, so number the rows above it.
-            LogicalPlan::Extension(it) if self.ordered(it.node.inputs()[0])?.is_some() => {
-                let name = self.name();
+            LogicalPlan::Extension(it) if self.expose_sort_keys(it.node.inputs()[0])?.is_some() => {
+                let name = self.fresh_column();
                 let counted =
                     Builder::from(plan.clone()).window([row_number().alias(&name.name)])?;
                 return Ok(Some((counted.build()?, vec![Expr::Column(name).sort(true, false)])));
@@ -203,7 +219,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Limit(it) => &it.input,
             _ => return Ok(None),
         };
-        let Some((input, keys)) = self.ordered(input)? else { return Ok(None) };
+        let Some((input, keys)) = self.expose_sort_keys(input)? else { return Ok(None) };
         let plan = match plan {
             LogicalPlan::Projection(it) => Builder::from(input)
                 .project(it.expr.iter().chain(keys.iter().map(|key| &key.expr)).cloned())?
@@ -227,36 +243,43 @@ impl Decorrelator<'_> {
 
     /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.
     /// DataFusion would remove a sort whose order it considers unused.
-    fn counted_in_order(&mut self, it: Window) -> Result<LogicalPlan> {
+    fn order_window_by_input(&mut self, it: Window) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| {
             let Expr::WindowFunction(call) = expr else { return false };
             let minds_peers = call.params.window_frame.units != WindowFrameUnits::Rows
                 || ["rank", "dense_rank", "percent_rank", "cume_dist"].contains(&call.fun.name());
             call.params.order_by.is_empty() && !minds_peers
         };
-        let ordered =
-            if it.window_expr.iter().all(is_open) { self.ordered(&it.input)? } else { None };
+        let ordered = if it.window_expr.iter().all(is_open) {
+            self.expose_sort_keys(&it.input)?
+        } else {
+            None
+        };
         let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Window(it)) };
-        let window = Window::try_new(in_order(it.window_expr, &keys, is_open), input.into())?;
-        Builder::from(self.node(LogicalPlan::Window(window))?)
+        let window = Window::try_new(set_call_order(it.window_expr, &keys, is_open), input.into())?;
+        Builder::from(self.rewrite_node(LogicalPlan::Window(window))?)
             .project(it.schema.iter().map(Expr::from))?
             .build()
     }
 
     /// Makes `SELECT array_agg(x) FROM (… ORDER BY …) t` follow the subquery's order, as in
     /// PostgreSQL.
-    fn gathered_in_order(&mut self, it: Aggregate) -> Result<LogicalPlan> {
+    fn order_aggregate_by_input(&mut self, it: Aggregate) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| matches!(expr, Expr::AggregateFunction(call) if call.func.name().ends_with("_agg") && call.params.order_by.is_empty());
         let ordered =
-            if it.aggr_expr.iter().any(is_open) { self.ordered(&it.input)? } else { None };
+            if it.aggr_expr.iter().any(is_open) { self.expose_sort_keys(&it.input)? } else { None };
         let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Aggregate(it)) };
-        let aggregates = in_order(it.aggr_expr, &keys, is_open);
+        let aggregates = set_call_order(it.aggr_expr, &keys, is_open);
         Aggregate::try_new(Arc::new(input), it.group_expr, aggregates).map(LogicalPlan::Aggregate)
     }
 }
 
 /// Sets `keys` as the `ORDER BY` of each call that `is_open` accepts, preserving its output name.
-fn in_order(calls: Vec<Expr>, keys: &[SortExpr], is_open: impl Fn(&Expr) -> bool) -> Vec<Expr> {
+fn set_call_order(
+    calls: Vec<Expr>,
+    keys: &[SortExpr],
+    is_open: impl Fn(&Expr) -> bool,
+) -> Vec<Expr> {
     let names = NamePreserver::new_for_projection();
     let ordered = |mut expr: Expr| {
         let name = names.save(&expr);
@@ -271,13 +294,13 @@ fn in_order(calls: Vec<Expr>, keys: &[SortExpr], is_open: impl Fn(&Expr) -> bool
 }
 
 /// Refuses a recursive query if DataFusion would round later iterations to the types of the first.
-fn keeps_decimals(it: &RecursiveQuery) -> Result<()> {
+fn check_recursive_precision(it: &RecursiveQuery) -> Result<()> {
     let LogicalPlan::Projection(later) = it.recursive_term.as_ref() else { return Ok(()) };
     for expr in &later.expr {
         if let Expr::Cast(cast) = expr.clone().unalias() {
             let (from, to) = (
-                PgType::of(&cast.expr.get_type(later.input.schema())?),
-                PgType::of(cast.field.data_type()),
+                PgType::from_arrow(&cast.expr.get_type(later.input.schema())?),
+                PgType::from_arrow(cast.field.data_type()),
             );
             if from.is_number()
                 && to.is_number()

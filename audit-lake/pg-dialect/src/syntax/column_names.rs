@@ -5,31 +5,33 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, SelectItem, SetExpr, TrimWhereField, Value,
 };
 
-use super::{builtin, expressions, folded};
+use super::{builtin_name, expressions, fold_ident};
 
 /// Returns the column name for an expression, and whether an enclosing cast or `CASE` keeps that
 /// name.
-fn name_of(expr: &Expr) -> (String, bool) {
+fn default_column_name(expr: &Expr) -> (String, bool) {
     let kept = |name: &str| (name.to_owned(), true);
     let or = |inner: Option<&Expr>, own: String| {
-        inner.map(name_of).filter(|(_, is_kept)| *is_kept).unwrap_or((own, false))
+        inner.map(default_column_name).filter(|(_, is_kept)| *is_kept).unwrap_or((own, false))
     };
     match expr {
-        Expr::Identifier(name) => kept(&folded(name)),
-        Expr::CompoundIdentifier(parts) => kept(&parts.last().map(folded).unwrap_or_default()),
+        Expr::Identifier(name) => kept(&fold_ident(name)),
+        Expr::CompoundIdentifier(parts) => kept(&parts.last().map(fold_ident).unwrap_or_default()),
         Expr::CompoundFieldAccess { root, access_chain } => {
             let field = access_chain.iter().rev().find_map(|access| {
                 if let AccessExpr::Dot(field) = access { Some(field) } else { None }
             });
-            name_of(field.unwrap_or(root))
+            default_column_name(field.unwrap_or(root))
         }
-        Expr::Function(function) => kept(&builtin(&function.name).unwrap_or_default()),
-        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => name_of(inner),
-        Expr::Cast { expr, data_type, .. } => or(Some(expr), expressions::name_of_type(data_type)),
-        Expr::TypedString(typed) => or(None, expressions::name_of_type(&typed.data_type)),
+        Expr::Function(function) => kept(&builtin_name(&function.name).unwrap_or_default()),
+        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => default_column_name(inner),
+        Expr::Cast { expr, data_type, .. } => {
+            or(Some(expr), expressions::cast_column_name(data_type))
+        }
+        Expr::TypedString(typed) => or(None, expressions::cast_column_name(&typed.data_type)),
         Expr::Interval(_) => or(None, "interval".to_owned()),
         Expr::Case { else_result, .. } => or(else_result.as_deref(), "case".to_owned()),
-        Expr::Subquery(query) => kept(&first_name(&query.body)),
+        Expr::Subquery(query) => kept(&first_column_name(&query.body)),
         Expr::Array(_) => kept("array"),
         Expr::Tuple(_) => kept("row"),
         Expr::Exists { negated: false, .. } => kept("exists"),
@@ -40,12 +42,12 @@ fn name_of(expr: &Expr) -> (String, bool) {
         Expr::Position { .. } => kept("position"),
         Expr::Overlay { .. } => kept("overlay"),
         Expr::Substring { shorthand, .. } => kept(if *shorthand { "substr" } else { "substring" }),
-        Expr::Trim { trim_where, .. } => kept(trim(trim_where.as_ref())),
+        Expr::Trim { trim_where, .. } => kept(trim_function_name(trim_where.as_ref())),
         _ => or(None, "?column?".to_owned()),
     }
 }
 
-pub(super) fn trim(side: Option<&TrimWhereField>) -> &'static str {
+pub(super) fn trim_function_name(side: Option<&TrimWhereField>) -> &'static str {
     match side {
         Some(TrimWhereField::Leading) => "ltrim",
         Some(TrimWhereField::Trailing) => "rtrim",
@@ -53,30 +55,30 @@ pub(super) fn trim(side: Option<&TrimWhereField>) -> &'static str {
     }
 }
 
-fn first_name(body: &SetExpr) -> String {
+fn first_column_name(body: &SetExpr) -> String {
     match body {
         SetExpr::Select(select) => select
             .projection
             .first()
-            .and_then(said)
+            .and_then(item_name_and_expr)
             .map_or_else(|| "?column?".to_owned(), |(name, _)| name),
-        SetExpr::Query(query) => first_name(&query.body),
-        SetExpr::SetOperation { left, .. } => first_name(left),
+        SetExpr::Query(query) => first_column_name(&query.body),
+        SetExpr::SetOperation { left, .. } => first_column_name(left),
         _ => "column1".to_owned(),
     }
 }
 
 /// Returns the name and expression of a select list item, or `None` for `*`.
-pub(super) fn said(item: &SelectItem) -> Option<(String, &Expr)> {
+pub(super) fn item_name_and_expr(item: &SelectItem) -> Option<(String, &Expr)> {
     match item {
-        SelectItem::UnnamedExpr(expr) => Some((name_of(expr).0, expr)),
-        SelectItem::ExprWithAlias { expr, alias } => Some((folded(alias), expr)),
+        SelectItem::UnnamedExpr(expr) => Some((default_column_name(expr).0, expr)),
+        SelectItem::ExprWithAlias { expr, alias } => Some((fold_ident(alias), expr)),
         _ => None,
     }
 }
 
 /// Returns the 0-based select list position that a numeric key refers to.
-pub(super) fn place(key: &Expr) -> Option<usize> {
+pub(super) fn ordinal_position(key: &Expr) -> Option<usize> {
     let Expr::Value(said) = key else { return None };
     let Value::Number(number, _) = &said.value else { return None };
     number.parse::<usize>().ok()?.checked_sub(1)

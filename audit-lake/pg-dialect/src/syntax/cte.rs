@@ -4,9 +4,9 @@ use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{TableAlias, With};
 use writ_model::sqlstate::SqlState;
 
-use super::size_limits::within;
-use super::{SyntaxRewriter, exact, folded, scope};
-use crate::error::{fault, quoted, unsupported};
+use super::size_limits::check_limit;
+use super::{SyntaxRewriter, fold_ident, quoted_ident, scope};
+use crate::error::{pg_error, quote_value, unsupported};
 use crate::{MARK, catalog};
 
 /// The maximum number of `WITH` queries in one statement.
@@ -27,7 +27,7 @@ pub(super) struct CteBinding {
 #[derive(Default)]
 pub(super) struct CteScope {
     /// The queries that are in scope, innermost last.
-    pub(super) around: Vec<CteBinding>,
+    pub(super) in_scope: Vec<CteBinding>,
     /// The number of queries seen so far.
     count: usize,
 }
@@ -35,7 +35,7 @@ pub(super) struct CteScope {
 impl CteBinding {
     pub(super) fn columns(&self) -> Result<Vec<String>> {
         self.columns.clone().ok_or_else(|| {
-            let name = quoted(&self.name);
+            let name = quote_value(&self.name);
             unsupported(format!(
                 "a reference to {name} before its definition or its non-recursive term; reorder the queries"
             ))
@@ -44,9 +44,9 @@ impl CteBinding {
 
     /// Sets the query's columns, unless they are already set. In a recursive query, the
     /// non-recursive term defines them.
-    pub(super) fn has(&mut self, columns: &[String]) -> Result<()> {
+    pub(super) fn set_columns_once(&mut self, columns: &[String]) -> Result<()> {
         if self.columns.is_none() {
-            self.columns = Some(scope::renamed(&mut self.alias, columns.to_vec())?);
+            self.columns = Some(scope::apply_column_aliases(&mut self.alias, columns.to_vec())?);
         }
         Ok(())
     }
@@ -54,27 +54,30 @@ impl CteBinding {
 
 impl CteScope {
     pub(super) fn find(&self, name: &str) -> Option<&CteBinding> {
-        self.around.iter().rfind(|it| it.name == name && (it.is_recursive || it.columns.is_some()))
+        self.in_scope
+            .iter()
+            .rfind(|it| it.name == name && (it.is_recursive || it.columns.is_some()))
     }
 
-    fn add(&mut self, with: &With) -> Result<()> {
-        let first = self.around.len();
+    fn add_bindings(&mut self, with: &With) -> Result<()> {
+        let first = self.in_scope.len();
         for table in &with.cte_tables {
             self.count += 1;
-            within(self.count, NAMED_MAX, "WITH queries")?;
-            let name = folded(&table.alias.name);
-            if self.around[first..].iter().any(|earlier| earlier.name == name) {
-                let text = format!("WITH query name {} specified more than once", quoted(&name));
-                return Err(fault(SqlState("42712"), text));
+            check_limit(self.count, NAMED_MAX, "WITH queries")?;
+            let name = fold_ident(&table.alias.name);
+            if self.in_scope[first..].iter().any(|earlier| earlier.name == name) {
+                let text =
+                    format!("WITH query name {} specified more than once", quote_value(&name));
+                return Err(pg_error(SqlState("42712"), text));
             }
-            if name.starts_with("pg_") && catalog::has(&name) {
+            if name.starts_with("pg_") && catalog::has_relation(&name) {
                 return Err(unsupported(format!(
                     "{name} as the name of a WITH query, because it is a system catalog name"
                 )));
             }
-            let own = exact(format!("{name}{MARK}with{}", self.count));
+            let own = quoted_ident(format!("{name}{MARK}with{}", self.count));
             let alias = TableAlias { name: own, ..table.alias.clone() };
-            self.around.push(CteBinding {
+            self.in_scope.push(CteBinding {
                 name,
                 alias,
                 columns: None,
@@ -87,13 +90,13 @@ impl CteScope {
 
 impl SyntaxRewriter {
     /// Rewrites the queries of a `WITH` clause and brings them into scope.
-    pub(super) fn name_queries(&mut self, with: &mut With) -> Result<()> {
-        let first = self.with.around.len();
-        self.with.add(with)?;
+    pub(super) fn rewrite_with_clause(&mut self, with: &mut With) -> Result<()> {
+        let first = self.ctes.in_scope.len();
+        self.ctes.add_bindings(with)?;
         for (table, at) in with.cte_tables.iter_mut().zip(first..) {
-            let columns = self.query(&mut table.query, with.recursive.then_some(at))?;
-            self.with.around[at].has(&columns)?;
-            table.alias = self.with.around[at].alias.clone();
+            let columns = self.rewrite_query(&mut table.query, with.recursive.then_some(at))?;
+            self.ctes.in_scope[at].set_columns_once(&columns)?;
+            table.alias = self.ctes.in_scope[at].alias.clone();
         }
         Ok(())
     }

@@ -9,8 +9,11 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::{builtin, call, column_names, exact, function, null, number, relations, take, text};
-use crate::error::{WRONG_STATEMENT, fault, quoted, unsupported};
+use super::{
+    builtin_name, call, column_names, function_node, null, number_lit, quoted_ident, relations,
+    string_lit, take_expr,
+};
+use crate::error::{WRONG_STATEMENT, pg_error, quote_value, unsupported};
 use crate::values::PgType;
 use crate::{MARK, typing};
 
@@ -30,12 +33,12 @@ const ROWS: [(&str, &str); 12] = [
     ("pg_partition_ancestors", "pg_partition_ancestors"),
 ];
 
-pub(super) fn gives_rows(name: &str) -> bool {
+pub(super) fn is_set_returning(name: &str) -> bool {
     ROWS.iter().any(|(known, _)| *known == name)
 }
 
 /// Returns a type name in lower case and without `pg_catalog.`, such as `numeric(5,2)[]`.
-fn type_said(kind: &DataType) -> String {
+fn normalized_type_name(kind: &DataType) -> String {
     kind.to_string()
         .to_lowercase()
         .replace("pg_catalog.", "")
@@ -44,46 +47,49 @@ fn type_said(kind: &DataType) -> String {
 }
 
 /// Returns the default column name for a cast to this type.
-pub(super) fn name_of_type(kind: &DataType) -> String {
-    let (name, _) = typing::type_and_modifiers(&type_said(kind));
+pub(super) fn cast_column_name(kind: &DataType) -> String {
+    let (name, _) = typing::type_and_modifiers(&normalized_type_name(kind));
     match name.trim_end_matches("[]") {
         "character varying" | "varchar" => "varchar",
         "character" | "char" => "bpchar",
         own if own.starts_with("reg") || ["oid", "name", "bpchar"].contains(&own) => own,
-        other => PgType::named(other).map_or(other, |kind| kind.name()),
+        other => PgType::from_name(other).map_or(other, |kind| kind.name()),
     }
     .to_owned()
 }
 
-fn not(expr: Expr, is_negated: bool) -> Expr {
+fn negate_if(expr: Expr, is_negated: bool) -> Expr {
     if is_negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }
 }
 
 fn cast(expr: Expr, kind: &str) -> Expr {
-    call("::", [expr, text(kind)])
+    call("::", [expr, string_lit(kind)])
 }
 
 /// Rewrites an expression whose subexpressions have already been rewritten.
-pub(super) fn after(expr: Expr) -> Result<Expr> {
+pub(super) fn rewrite_post_order(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::Exists { .. }
         | Expr::Subquery(_)
         | Expr::GroupingSets(_)
         | Expr::Cube(_)
         | Expr::Rollup(_) => expr,
-        Expr::IsNull(ref row) | Expr::IsNotNull(ref row) if arguments_of(row, "row").is_some() => {
+        Expr::IsNull(ref row) | Expr::IsNotNull(ref row)
+            if call_arguments(row, "row").is_some() =>
+        {
             call(
                 if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" },
-                arguments_of(row, "row").unwrap_or_default(),
+                call_arguments(row, "row").unwrap_or_default(),
             )
         }
         Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
         Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
         Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
         Expr::Nested(inner) => *inner,
-        Expr::Value(said) => value(said)?,
+        Expr::Value(said) => rewrite_literal(said)?,
         Expr::Collate { expr, collation }
-            if ["C", "POSIX", "default", "ucs_basic"].contains(&builtin(&collation)?.as_str()) =>
+            if ["C", "POSIX", "default", "ucs_basic"]
+                .contains(&builtin_name(&collation)?.as_str()) =>
         {
             *expr
         }
@@ -94,9 +100,14 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
         }
         Expr::Cast {
             kind: CastKind::Cast | CastKind::DoubleColon, expr, data_type, array, ..
-        } => cast(*expr, &format!("{}{}", type_said(&data_type), if array { "[]" } else { "" })),
-        Expr::TypedString(typed) => cast(Expr::Value(typed.value), &type_said(&typed.data_type)),
-        Expr::Interval(said) => interval(said)?,
+        } => cast(
+            *expr,
+            &format!("{}{}", normalized_type_name(&data_type), if array { "[]" } else { "" }),
+        ),
+        Expr::TypedString(typed) => {
+            cast(Expr::Value(typed.value), &normalized_type_name(&typed.data_type))
+        }
+        Expr::Interval(said) => rewrite_interval(said)?,
         Expr::Case { operand, conditions, else_result, .. } => {
             let name = if operand.is_some() { "case of" } else { "case when" };
             let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
@@ -106,45 +117,45 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
         Expr::Array(array) => call("array", array.elem),
         Expr::Tuple(fields) => call("row", fields),
         Expr::CompoundFieldAccess { root, access_chain } => {
-            access_chain.into_iter().try_fold(*root, accessed)?
+            access_chain.into_iter().try_fold(*root, rewrite_subscript)?
         }
-        Expr::Function(function) => called(function)?,
-        other => with_operator(other)?,
+        Expr::Function(function) => rewrite_function_call(function)?,
+        other => rewrite_operator(other)?,
     })
 }
 
-fn with_operator(expr: Expr) -> Result<Expr> {
+fn rewrite_operator(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => call("not", [*expr]),
         Expr::UnaryOp { op: UnaryOperator::Plus, expr } => call("-", [call("-", [*expr])]),
         Expr::UnaryOp { op, expr } => call(&op.to_string(), [*expr]),
-        Expr::BinaryOp { left, op, right } => call(&operator(&op), [*left, *right]),
+        Expr::BinaryOp { left, op, right } => call(&operator_name(&op), [*left, *right]),
         Expr::IsDistinctFrom(left, right) => call("is distinct from", [*left, *right]),
         Expr::IsNotDistinctFrom(left, right) => {
-            not(call("is distinct from", [*left, *right]), true)
+            negate_if(call("is distinct from", [*left, *right]), true)
         }
         Expr::InList { expr, list, negated } => {
-            not(call("in list", [*expr].into_iter().chain(list)), negated)
+            negate_if(call("in list", [*expr].into_iter().chain(list)), negated)
         }
         Expr::Between { expr, negated, low, high } => {
-            not(call("is between", [*expr, *low, *high]), negated)
+            negate_if(call("is between", [*expr, *low, *high]), negated)
         }
         Expr::InSubquery { expr, subquery, negated } => {
-            not(quantified(*expr, "=", Expr::Subquery(subquery), true), negated)
+            negate_if(rewrite_any_or_all(*expr, "=", Expr::Subquery(subquery), true), negated)
         }
         Expr::AnyOp { left, compare_op, right, .. } => {
-            quantified(*left, &operator(&compare_op), *right, true)
+            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, true)
         }
         Expr::AllOp { left, compare_op, right } => {
-            quantified(*left, &operator(&compare_op), *right, false)
+            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, false)
         }
         Expr::Like { negated, any, expr, pattern, escape_char } => {
-            like(*expr, "~~", *pattern, escape_char, negated, any)
+            rewrite_like(*expr, "~~", *pattern, escape_char, negated, any)
         }
         Expr::ILike { negated, any, expr, pattern, escape_char } => {
-            like(*expr, "~~*", *pattern, escape_char, negated, any)
+            rewrite_like(*expr, "~~*", *pattern, escape_char, negated, any)
         }
-        Expr::SimilarTo { negated, expr, pattern, escape_char } => not(
+        Expr::SimilarTo { negated, expr, pattern, escape_char } => negate_if(
             call(
                 "~",
                 [
@@ -157,12 +168,12 @@ fn with_operator(expr: Expr) -> Result<Expr> {
             ),
             negated,
         ),
-        other => with_keywords(other)?,
+        other => rewrite_special_syntax(other)?,
     })
 }
 
 /// Rewrites functions that have special SQL syntax.
-fn with_keywords(expr: Expr) -> Result<Expr> {
+fn rewrite_special_syntax(expr: Expr) -> Result<Expr> {
     let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
     let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
         first.into_iter().chain(last).map(|argument| *argument)
@@ -170,20 +181,20 @@ fn with_keywords(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
         Expr::Extract { field, expr, .. } => {
-            call("extract", [text(field.to_string().trim_matches(['\'', '"'])), *expr])
+            call("extract", [string_lit(field.to_string().trim_matches(['\'', '"'])), *expr])
         }
         Expr::Ceil { expr, field } if field == plain => call("ceil", [*expr]),
         Expr::Floor { expr, field } if field == plain => call("floor", [*expr]),
         Expr::Position { expr, r#in } => call("position", [*r#in, *expr]),
         Expr::Substring { expr, substring_from, substring_for, shorthand, .. } => {
-            let from = substring_from.unwrap_or_else(|| Box::new(number(1)));
+            let from = substring_from.unwrap_or_else(|| Box::new(number_lit(1)));
             call(
                 if shorthand { "substr" } else { "substring" },
                 all(vec![expr, from], substring_for),
             )
         }
         Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
-            column_names::trim(trim_where.as_ref()),
+            column_names::trim_function_name(trim_where.as_ref()),
             all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
         ),
         Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
@@ -193,20 +204,20 @@ fn with_keywords(expr: Expr) -> Result<Expr> {
     })
 }
 
-fn value(said: ValueWithSpan) -> Result<Expr> {
+fn rewrite_literal(said: ValueWithSpan) -> Result<Expr> {
     Ok(match &said.value {
         Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
-            cast(text(digits.replace('_', "")), "numeric")
+            cast(string_lit(digits.replace('_', "")), "numeric")
         }
-        Value::Placeholder(name) => call("parameter of", [text(name)]),
+        Value::Placeholder(name) => call("parameter of", [string_lit(name)]),
         Value::Number(..) | Value::SingleQuotedString(_) | Value::Boolean(_) | Value::Null => {
             Expr::Value(said)
         }
-        _ => return Err(unsupported(format!("the constant {}", quoted(&said.to_string())))),
+        _ => return Err(unsupported(format!("the constant {}", quote_value(&said.to_string())))),
     })
 }
 
-fn operator(operator: &BinaryOperator) -> String {
+fn operator_name(operator: &BinaryOperator) -> String {
     match operator {
         BinaryOperator::PGCustomBinaryOperator(parts) => {
             parts.join(".").trim_start_matches("pg_catalog.").replace("!=", "<>")
@@ -215,18 +226,20 @@ fn operator(operator: &BinaryOperator) -> String {
     }
 }
 
-fn quantified(left: Expr, operator: &str, right: Expr, is_any: bool) -> Expr {
+fn rewrite_any_or_all(left: Expr, operator: &str, right: Expr, is_any: bool) -> Expr {
     match right {
         // DataFusion would refuse a scalar subquery that returns several rows.
         Expr::Subquery(subquery) => call(
             if is_any { "any row" } else { "all rows" },
-            [text(operator), left, Expr::Exists { subquery, negated: false }],
+            [string_lit(operator), left, Expr::Exists { subquery, negated: false }],
         ),
-        list => call(if is_any { "any item" } else { "all items" }, [text(operator), left, list]),
+        list => {
+            call(if is_any { "any item" } else { "all items" }, [string_lit(operator), left, list])
+        }
     }
 }
 
-fn like(
+fn rewrite_like(
     left: Expr,
     operator: &str,
     pattern: Expr,
@@ -236,9 +249,9 @@ fn like(
 ) -> Expr {
     let operator = format!("{}{operator}", if is_negated { "!" } else { "" });
     // The parser treats `ALL (…)` as a function call.
-    match arguments_of(&pattern, "all").and_then(|mut all| all.pop()) {
-        Some(list) => quantified(left, &operator, list, false),
-        None if is_any => quantified(left, &operator, pattern, true),
+    match call_arguments(&pattern, "all").and_then(|mut all| all.pop()) {
+        Some(list) => rewrite_any_or_all(left, &operator, list, false),
+        None if is_any => rewrite_any_or_all(left, &operator, pattern, true),
         None => call(
             &operator,
             [
@@ -252,17 +265,17 @@ fn like(
 }
 
 /// Returns the arguments of `expr` if it is a [`call`] with this name.
-fn arguments_of(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
+fn call_arguments(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
     let Expr::BinaryOp { left, op: BinaryOperator::Custom(its), .. } = expr else { return None };
     match left.as_ref() {
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) if its == name => {
-            list.args.iter().map(|it| relations::argument(it).ok()).collect()
+            list.args.iter().map(|it| relations::argument_expr(it).ok()).collect()
         }
         _ => None,
     }
 }
 
-fn interval(said: Interval) -> Result<Expr> {
+fn rewrite_interval(said: Interval) -> Result<Expr> {
     let is_whole = |text: &str| text.trim().parse::<i64>().is_ok();
     match (&said, said.value.as_ref()) {
         (
@@ -278,7 +291,7 @@ fn interval(said: Interval) -> Result<Expr> {
             if count.clone().into_string().is_some_and(|count| is_whole(&count)) =>
         {
             Ok(cast(
-                text(format!("{} {unit}", count.clone().into_string().unwrap_or_default())),
+                string_lit(format!("{} {unit}", count.clone().into_string().unwrap_or_default())),
                 "interval",
             ))
         }
@@ -289,7 +302,7 @@ fn interval(said: Interval) -> Result<Expr> {
 }
 
 /// Restores interval literals in frame bounds, because DataFusion parses those bounds itself.
-fn keep_frame(window: &mut WindowSpec) {
+fn restore_frame_intervals(window: &mut WindowSpec) {
     let bounds = window
         .window_frame
         .iter_mut()
@@ -298,7 +311,8 @@ fn keep_frame(window: &mut WindowSpec) {
     for bound in bounds {
         if let WindowFrameBound::Preceding(Some(bound)) | WindowFrameBound::Following(Some(bound)) =
             bound
-            && let Some(value) = arguments_of(bound, "::").and_then(|cast| cast.into_iter().next())
+            && let Some(value) =
+                call_arguments(bound, "::").and_then(|cast| cast.into_iter().next())
         {
             let (leading_field, leading_precision, last_field, fractional_seconds_precision) =
                 Default::default();
@@ -313,7 +327,7 @@ fn keep_frame(window: &mut WindowSpec) {
     }
 }
 
-fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
+fn rewrite_subscript(root: Expr, access: AccessExpr) -> Result<Expr> {
     Ok(match (root, access) {
         (record, AccessExpr::Dot(field @ Expr::Value(_))) => call("[]", [record, field]),
         (list, AccessExpr::Subscript(Subscript::Index { index })) => call("[]", [list, index]),
@@ -324,8 +338,8 @@ fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
             "[:]",
             [
                 list,
-                lower_bound.unwrap_or_else(|| number(1)),
-                upper_bound.unwrap_or_else(|| number(i32::MAX)),
+                lower_bound.unwrap_or_else(|| number_lit(1)),
+                upper_bound.unwrap_or_else(|| number_lit(i32::MAX)),
             ],
         ),
         _ => return Err(unsupported("this form of subscript or field access")),
@@ -334,12 +348,12 @@ fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
 
 /// Replaces whole-row arguments of a JSON-building function with their JSON form. Returns true if
 /// there were any.
-fn rows_as_json(said: &mut Function) -> bool {
+fn row_args_to_json(said: &mut Function) -> bool {
     let FunctionArguments::List(list) = &mut said.args else { return false };
     let mut has_any = false;
     for argument in &mut list.args {
         if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
-            && let Some(json) = arguments_of(row, typing::WHOLE_ROW).and_then(|mut all| all.pop())
+            && let Some(json) = call_arguments(row, typing::WHOLE_ROW).and_then(|mut all| all.pop())
         {
             (*row, has_any) = (json, true);
         }
@@ -347,15 +361,15 @@ fn rows_as_json(said: &mut Function) -> bool {
     has_any
 }
 
-fn called(mut said: Function) -> Result<Expr> {
-    let mut name = builtin(&said.name)?;
+fn rewrite_function_call(mut said: Function) -> Result<Expr> {
+    let mut name = builtin_name(&said.name)?;
     let makes_json = name.contains("to_json")
         || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
-    if makes_json && rows_as_json(&mut said) && name == "row_to_json" {
+    if makes_json && row_args_to_json(&mut said) && name == "row_to_json" {
         name = "to_json".to_owned();
     }
     if said.over.is_some() || typing::is_aggregate(&name) {
-        return aggregate(said, &name);
+        return rewrite_aggregate(said, &name);
     }
     let arguments = match &mut said.args {
         FunctionArguments::None => Vec::new(),
@@ -369,13 +383,13 @@ fn called(mut said: Function) -> Result<Expr> {
                 if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
                     Ok(expr)
                 } else {
-                    relations::argument(&argument)
+                    relations::argument_expr(&argument)
                 }
             };
             list.args.drain(..).map(own).collect::<Result<_>>()?
         }
         _ => {
-            return Err(fault(
+            return Err(pg_error(
                 WRONG_STATEMENT,
                 format!("{name} is not an aggregate function that the lake supports"),
             ));
@@ -394,9 +408,9 @@ fn called(mut said: Function) -> Result<Expr> {
             || name.contains("_each")
             || !name.starts_with(|first: char| first.is_alphabetic() || first == '_') =>
         {
-            return Err(fault(
+            return Err(pg_error(
                 UNDEFINED_FUNCTION,
-                format!("function {} does not exist here", quoted(&name)),
+                format!("function {} does not exist here", quote_value(&name)),
             ));
         }
         _ => call(&name, arguments),
@@ -405,7 +419,7 @@ fn called(mut said: Function) -> Result<Expr> {
 
 /// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
 /// [`typing`] later substitutes the real function.
-fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
+fn rewrite_aggregate(mut said: Function, name: &str) -> Result<Expr> {
     if said.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
     }
@@ -419,7 +433,7 @@ fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
         })?;
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
         if is_ordered_set == said.within_group.is_empty() {
-            return Err(fault(
+            return Err(pg_error(
                 WRONG_STATEMENT,
                 format!(
                     "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
@@ -433,15 +447,16 @@ fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
         // A number here is a constant, not a column position.
         for clause in &mut list.clauses {
             if let FunctionArgumentClause::OrderBy(keys) = clause {
-                keys.iter_mut().for_each(|key| key.expr = call("itself", [take(&mut key.expr)]));
+                keys.iter_mut()
+                    .for_each(|key| key.expr = call("itself", [take_expr(&mut key.expr)]));
             }
         }
     } else {
-        said.args = function(name, []).args;
+        said.args = function_node(name, []).args;
     }
     if let Some(WindowType::WindowSpec(window)) = &mut said.over {
-        keep_frame(window);
+        restore_frame_intervals(window);
     }
-    said.name = ObjectName::from(vec![exact("array_agg")]);
-    Ok(call("aggregate of", [text(name), Expr::Function(said)]))
+    said.name = ObjectName::from(vec![quoted_ident("array_agg")]);
+    Ok(call("aggregate of", [string_lit(name), Expr::Function(said)]))
 }

@@ -15,11 +15,13 @@ use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_T
 
 use super::scope::{self, NameScope, ScopeColumn, TableOrigin};
 use super::select::SelectList;
-use super::{SyntaxRewriter, and, call, exact, folded, relations};
-use crate::error::{fault, quoted, unsupported};
+use super::{SyntaxRewriter, and, call, fold_ident, quoted_ident, relations};
+use crate::error::{pg_error, quote_value, unsupported};
 use crate::{MARK, catalog};
 
-fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint)> {
+fn join_type_and_constraint(
+    operator: &mut JoinOperator,
+) -> Result<(JoinType, &mut JoinConstraint)> {
     let (kind, how) = match operator {
         JoinOperator::CrossJoin(how) => return Ok((JoinType::Inner, how)),
         JoinOperator::Join(how) | JoinOperator::Inner(how) => (JoinType::Inner, how),
@@ -29,7 +31,7 @@ fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint
         _ => return Err(unsupported("this kind of join")),
     };
     if *how == JoinConstraint::None {
-        return Err(fault(
+        return Err(pg_error(
             SYNTAX_ERROR,
             "syntax error: JOIN needs ON or USING; use CROSS JOIN for all pairs of rows",
         ));
@@ -39,15 +41,15 @@ fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint
 
 /// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
 /// `NATURAL`.
-fn merged_by(
+fn merged_column_names(
     how: &JoinConstraint,
     left: &NameScope,
     right: &NameScope,
 ) -> Result<Option<Vec<String>>> {
     let plain = |said: &ObjectName| {
         let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
-        own.map(scope::name).ok_or_else(|| {
-            fault(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified")
+        own.map(scope::normalize_ident).ok_or_else(|| {
+            pg_error(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified")
         })
     };
     match how {
@@ -63,28 +65,29 @@ fn merged_by(
 impl SyntaxRewriter {
     /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
     /// their left, which `LATERAL` may reference.
-    pub(super) fn joined(
+    pub(super) fn rewrite_joins(
         &mut self,
         all: &mut TableWithJoins,
         before: &NameScope,
     ) -> Result<NameScope> {
-        let mut left = self.table(&mut all.relation, before)?;
+        let mut left = self.rewrite_table_factor(&mut all.relation, before)?;
         for join in &mut all.joins {
-            let right = self.table(&mut join.relation, &before.beside(&left))?;
-            let ((kind, how), mut both) = (kind_of(&mut join.join_operator)?, left.and(&right)?);
-            if let Some(names) = merged_by(how, &left, &right)? {
-                let (merged, condition) = self.merge(kind, &names, &left, &right)?;
+            let right = self.rewrite_table_factor(&mut join.relation, &before.concat(&left))?;
+            let ((kind, how), mut both) =
+                (join_type_and_constraint(&mut join.join_operator)?, left.concat_checked(&right)?);
+            if let Some(names) = merged_column_names(how, &left, &right)? {
+                let (merged, condition) = self.merge_using_columns(kind, &names, &left, &right)?;
                 both.columns.retain(|column| !names.contains(&column.name));
                 both.columns.splice(..0, merged);
                 *how = JoinConstraint::On(condition);
             } else {
-                self.within(both.clone(), |this| this.part(how))?;
+                self.with_scope(both.clone(), |this| this.rewrite_exprs(how))?;
             }
             if matches!(kind, JoinType::Right | JoinType::Full) {
-                left.make_optional();
+                left.mark_nullable();
             }
             if matches!(kind, JoinType::Left | JoinType::Full) {
-                right.make_optional();
+                right.mark_nullable();
             }
             left = both;
         }
@@ -92,7 +95,7 @@ impl SyntaxRewriter {
     }
 
     /// Returns the merged columns for `names` and the equivalent join condition.
-    fn merge(
+    fn merge_using_columns(
         &mut self,
         kind: JoinType,
         names: &[String],
@@ -101,10 +104,12 @@ impl SyntaxRewriter {
     ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
         let (mut merged, mut keys) = (Vec::new(), Vec::new());
         for (at, name) in names.iter().enumerate() {
-            let wrong =
-                |state, how: &str| fault(state, format!("column {} in USING {how}", quoted(name)));
+            let wrong = |state, how: &str| {
+                pg_error(state, format!("column {} in USING {how}", quote_value(name)))
+            };
             let of = |scope: &NameScope, side| {
-                let found = scope::only(&scope.columns, name)?.map(|column| column.value.clone());
+                let found = scope::find_unique_column(&scope.columns, name)?
+                    .map(|column| column.value.clone());
                 found.ok_or_else(|| {
                     wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
                 })
@@ -113,7 +118,7 @@ impl SyntaxRewriter {
             if names[..at].contains(name) {
                 return Err(wrong(SqlState("42701"), "appears more than once"));
             }
-            keys.push(call("=", self.sizes.copy(&pair)?));
+            keys.push(call("=", self.budget.clone_counted(&pair)?));
             let choice = match kind {
                 JoinType::Left => "left of",
                 JoinType::Right => "right of",
@@ -125,7 +130,11 @@ impl SyntaxRewriter {
         Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
     }
 
-    fn table(&mut self, table: &mut TableFactor, before: &NameScope) -> Result<NameScope> {
+    fn rewrite_table_factor(
+        &mut self,
+        table: &mut TableFactor,
+        before: &NameScope,
+    ) -> Result<NameScope> {
         let mut origin = match table {
             TableFactor::Table { args: None, alias: None, .. } => TableOrigin::Stored,
             TableFactor::Table { args: Some(_), .. }
@@ -133,55 +142,60 @@ impl SyntaxRewriter {
             | TableFactor::UNNEST { .. } => TableOrigin::Function,
             _ => TableOrigin::Other,
         };
-        relations::table(table)?;
+        relations::expand_table_factor(table)?;
         let (columns, alias) = match table {
             TableFactor::NestedJoin { table_with_joins, alias } => {
                 let Some(alias) = alias.take() else {
-                    return self.joined(table_with_joins, before);
+                    return self.rewrite_joins(table_with_joins, before);
                 };
-                let (subquery, scope) = self.as_one(table_with_joins.clone(), alias, before)?;
+                let (subquery, scope) =
+                    self.aliased_join_to_subquery(table_with_joins.clone(), alias, before)?;
                 *table = subquery;
                 return Ok(scope);
             }
             TableFactor::Derived { lateral, subquery, alias, .. } => {
                 let seen = if *lateral { before.clone() } else { NameScope::default() };
-                let columns = self.within(seen, |this| this.query(subquery, None))?;
-                if columns.len() != 1 && *alias == Some(relations::of_array()) {
-                    return Err(fault(SYNTAX_ERROR, "subquery must return only one column"));
+                let columns = self.with_scope(seen, |this| this.rewrite_query(subquery, None))?;
+                if columns.len() != 1 && *alias == Some(relations::array_subquery_alias()) {
+                    return Err(pg_error(SYNTAX_ERROR, "subquery must return only one column"));
                 }
                 (columns, alias)
             }
             // The only table function that remains is DataFusion's `generate_series`.
             TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
-            TableFactor::Table { name, alias, .. } => (self.stored(name, &mut origin)?, alias),
+            TableFactor::Table { name, alias, .. } => {
+                (self.resolve_relation(name, &mut origin)?, alias)
+            }
             other => return Err(unsupported(format!("{other} in FROM"))),
         };
-        let unnamed = || relations::alias(&format!("subquery{MARK}{}", before.tables()), &[]);
-        NameScope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
+        let unnamed =
+            || relations::table_alias(&format!("subquery{MARK}{}", before.table_count()), &[]);
+        NameScope::for_table(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
     }
 
     /// Rewrites an aliased join as a subquery that selects all its columns.
-    fn as_one(
+    fn aliased_join_to_subquery(
         &mut self,
         mut all: Box<TableWithJoins>,
         mut alias: TableAlias,
         before: &NameScope,
     ) -> Result<(TableFactor, NameScope)> {
         self.depth += 1;
-        let inside = self.joined(&mut all, before)?;
+        let inside = self.rewrite_joins(&mut all, before)?;
         self.depth -= 1;
         let (lateral, items) = (
             relations::has_lateral(&all),
-            SelectList::new(self.sizes.columns(&inside.columns)?, &inside),
+            SelectList::new(self.budget.clone_columns(&inside.columns)?, &inside),
         );
-        let mut subquery = relations::over(
+        let mut subquery = relations::query_over_table(
             "SELECT * FROM t",
             TableFactor::NestedJoin { table_with_joins: all, alias: None },
         )?;
         if let SetExpr::Select(select) = subquery.body.as_mut() {
-            select.projection = items.list(&inside, false);
+            select.projection = items.to_select_items(&inside, false);
         }
-        let scope = NameScope::of(&mut alias, items.fields, TableOrigin::Other, self.depth)?;
+        let scope =
+            NameScope::for_table(&mut alias, items.plan_names, TableOrigin::Other, self.depth)?;
         Ok((
             TableFactor::Derived {
                 lateral,
@@ -195,21 +209,27 @@ impl SyntaxRewriter {
 
     /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
     /// name.
-    fn stored(&self, name: &mut ObjectName, origin: &mut TableOrigin) -> Result<Vec<String>> {
-        let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
+    fn resolve_relation(
+        &self,
+        name: &mut ObjectName,
+        origin: &mut TableOrigin,
+    ) -> Result<Vec<String>> {
+        let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
         let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
-        if let Some(named) = self.with.find(&own).filter(|_| schema.is_none()) {
+        if let Some(named) = self.ctes.find(&own).filter(|_| schema.is_none()) {
             *name = ObjectName::from(vec![named.alias.name.clone()]);
             *origin = TableOrigin::Other;
             return named.columns();
         }
         let said = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
         let schema = schema.as_deref().unwrap_or("public");
-        *name = ObjectName::from(vec![exact(schema), exact(&own)]);
-        catalog::columns(schema, &own)?.ok_or_else(|| {
-            let text =
-                format!("relation {} does not exist; \\d lists the lake's tables", quoted(&said));
-            fault(UNDEFINED_TABLE, text)
+        *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&own)]);
+        catalog::column_names(schema, &own)?.ok_or_else(|| {
+            let text = format!(
+                "relation {} does not exist; \\d lists the lake's tables",
+                quote_value(&said)
+            );
+            pg_error(UNDEFINED_TABLE, text)
         })
     }
 }

@@ -20,24 +20,24 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArguments, Ident, LimitClause, ObjectName, Query, SetExpr, Value, VisitMut, VisitorMut,
     visit_expressions_mut,
 };
-pub(super) use relations::{derived, of_body};
+pub(super) use relations::{derived_table, query_from_body};
 use scope::{NameScope, ScopeStack};
 use size_limits::TreeBudget;
 use writ_model::sqlstate::REFUSED;
 
-use super::error::{fault, unsupported};
+use super::error::{pg_error, unsupported};
 use super::{tokens, typing};
 
 /// Returns the error for a statement that writes.
-pub fn read_only() -> DataFusionError {
-    fault(
+pub fn read_only_error() -> DataFusionError {
+    pg_error(
         REFUSED,
         "the lake is read-only: use SELECT, EXPLAIN, SHOW, SET, COPY … TO STDOUT or a cursor",
     )
 }
 
 pub(super) fn rewrite(query: &mut Query) -> Result<()> {
-    SyntaxRewriter::default().query(query, None).map(drop)
+    SyntaxRewriter::default().rewrite_query(query, None).map(drop)
 }
 
 /// Rewrites a query. It processes clauses in the order in which names come into scope, and
@@ -45,41 +45,49 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
 #[derive(Default)]
 struct SyntaxRewriter {
     scopes: ScopeStack,
-    with: cte::CteScope,
+    ctes: cte::CteScope,
     /// The current query nesting depth.
     depth: usize,
-    sizes: TreeBudget,
+    budget: TreeBudget,
     /// An already rewritten subquery, held here while the visitor traverses an empty placeholder.
-    done: Option<Query>,
+    rewritten_subquery: Option<Query>,
 }
 
 impl SyntaxRewriter {
     /// Rewrites a query and returns its columns' names in the plan. `recursion` is the query's
     /// index among the `WITH` queries, if it may refer to itself.
-    fn query(&mut self, query: &mut Query, recursion: Option<usize>) -> Result<Vec<String>> {
-        relations::query(query)?;
-        let named = self.with.around.len();
+    fn rewrite_query(
+        &mut self,
+        query: &mut Query,
+        recursion: Option<usize>,
+    ) -> Result<Vec<String>> {
+        relations::normalize_query(query)?;
+        let named = self.ctes.in_scope.len();
         self.depth += 1;
-        query.with.iter_mut().try_for_each(|with| self.name_queries(with))?;
+        query.with.iter_mut().try_for_each(|with| self.rewrite_with_clause(with))?;
         let columns = match query.body.as_mut() {
-            SetExpr::Select(select) => self.select(select, &mut query.order_by)?,
+            SetExpr::Select(select) => self.rewrite_select(select, &mut query.order_by)?,
             _ if query.order_by.is_some() => {
                 return Err(unsupported("ORDER BY in a recursive query"));
             }
-            other => self.rows(other, recursion)?,
+            other => self.rewrite_query_body(other, recursion)?,
         };
-        self.part(&mut query.limit_clause)?;
+        self.rewrite_exprs(&mut query.limit_clause)?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
             let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
-            counts.for_each(|count| *count = call("count of rows", [take(count)]));
+            counts.for_each(|count| *count = call("count of rows", [take_expr(count)]));
         }
         self.depth -= 1;
-        self.with.around.truncate(named);
+        self.ctes.in_scope.truncate(named);
         Ok(columns)
     }
 
     /// Rewrites a query body and returns its columns' names in the plan.
-    fn rows(&mut self, mut body: &mut SetExpr, recursion: Option<usize>) -> Result<Vec<String>> {
+    fn rewrite_query_body(
+        &mut self,
+        mut body: &mut SetExpr,
+        recursion: Option<usize>,
+    ) -> Result<Vec<String>> {
         // A chain of set operations is a left-deep tree.
         let mut later = Vec::new();
         let columns = loop {
@@ -88,10 +96,10 @@ impl SyntaxRewriter {
                     later.push(right);
                     body = left;
                 }
-                SetExpr::Select(select) => break self.select(select, &mut None)?,
-                SetExpr::Query(query) => break self.query(query, None)?,
+                SetExpr::Select(select) => break self.rewrite_select(select, &mut None)?,
+                SetExpr::Query(query) => break self.rewrite_query(query, None)?,
                 SetExpr::Values(values) => {
-                    self.part(values)?;
+                    self.rewrite_exprs(values)?;
                     let count = values.rows.first().map_or(0, |row| row.content.len());
                     break (1..=count).map(|place| format!("column{place}")).collect();
                 }
@@ -100,22 +108,27 @@ impl SyntaxRewriter {
                 | SetExpr::Update(_)
                 | SetExpr::Delete(_)
                 | SetExpr::Merge(_) => {
-                    return Err(read_only());
+                    return Err(read_only_error());
                 }
             }
         };
-        recursion.into_iter().try_for_each(|at| self.with.around[at].has(&columns))?;
-        later.into_iter().rev().try_for_each(|next| self.rows(next, None).map(drop))?;
+        recursion
+            .into_iter()
+            .try_for_each(|at| self.ctes.in_scope[at].set_columns_once(&columns))?;
+        later
+            .into_iter()
+            .rev()
+            .try_for_each(|next| self.rewrite_query_body(next, None).map(drop))?;
         Ok(columns)
     }
 
     /// Rewrites all expressions in `part`.
-    fn part(&mut self, part: &mut impl VisitMut) -> Result<()> {
+    fn rewrite_exprs(&mut self, part: &mut impl VisitMut) -> Result<()> {
         part.visit(self).break_value().map_or(Ok(()), Err)
     }
 
     /// Runs `work` with `scope` as the innermost scope.
-    fn within<T>(&mut self, scope: NameScope, work: impl FnOnce(&mut Self) -> T) -> T {
+    fn with_scope<T>(&mut self, scope: NameScope, work: impl FnOnce(&mut Self) -> T) -> T {
         self.scopes.0.push(scope);
         let done = work(self);
         self.scopes.0.pop();
@@ -123,23 +136,25 @@ impl SyntaxRewriter {
     }
 
     /// Rewrites an expression whose subexpressions have already been rewritten.
-    fn expression(&mut self, expr: Expr) -> Result<Expr> {
+    fn rewrite_expr(&mut self, expr: Expr) -> Result<Expr> {
         match expr {
-            Expr::Identifier(name) => self.sizes.copy(&self.scopes.value(&[name])?),
-            Expr::CompoundIdentifier(path) => self.scopes.value(&path),
-            Expr::QualifiedWildcard(table, _) => {
-                self.sizes.copy(&self.scopes.table(&path(&table))?.row())
+            Expr::Identifier(name) => {
+                self.budget.clone_counted(&self.scopes.resolve_column(&[name])?)
             }
-            other => expressions::after(other),
+            Expr::CompoundIdentifier(path) => self.scopes.resolve_column(&path),
+            Expr::QualifiedWildcard(table, _) => self
+                .budget
+                .clone_counted(&self.scopes.resolve_table(&name_parts(&table))?.whole_row_expr()),
+            other => expressions::rewrite_post_order(other),
         }
     }
 }
 
-fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
+fn to_control_flow(result: Result<()>) -> ControlFlow<DataFusionError> {
     result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 
-fn joins_conditions(expr: &Expr) -> bool {
+fn is_and_or(expr: &Expr) -> bool {
     matches!(expr, Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. })
 }
 
@@ -147,26 +162,27 @@ impl VisitorMut for SyntaxRewriter {
     type Break = DataFusionError;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
-        flow(self.query(query, None).map(drop))?;
-        self.done = Some(std::mem::replace(query, of_body(relations::no_rows())));
+        to_control_flow(self.rewrite_query(query, None).map(drop))?;
+        self.rewritten_subquery =
+            Some(std::mem::replace(query, query_from_body(relations::placeholder_body())));
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
-        if let Some(done) = self.done.take() {
+        if let Some(done) = self.rewritten_subquery.take() {
             *query = done;
         }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        flow(parser_fixups::correct(expr))?;
-        flow(self.sizes.enter(expr))
+        to_control_flow(parser_fixups::fix_parsed_expr(expr))?;
+        to_control_flow(self.budget.enter(expr))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        self.sizes.leave(expr);
-        flow(self.expression(take(expr)).map(|rewritten| *expr = rewritten))
+        self.budget.leave(expr);
+        to_control_flow(self.rewrite_expr(take_expr(expr)).map(|rewritten| *expr = rewritten))
     }
 }
 
@@ -178,30 +194,31 @@ fn null() -> Expr {
     Expr::value(Value::Null)
 }
 
-fn take(expr: &mut Expr) -> Expr {
+fn take_expr(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, null())
 }
 
-fn text(text: impl Into<String>) -> Expr {
+fn string_lit(text: impl Into<String>) -> Expr {
     Expr::value(Value::SingleQuotedString(text.into()))
 }
 
-fn number(number: impl std::fmt::Display) -> Expr {
+fn number_lit(number: impl std::fmt::Display) -> Expr {
     Expr::value(Value::Number(number.to_string(), false))
 }
 
 /// Returns an identifier folded to lower case, unless it is quoted.
-fn folded(name: &Ident) -> String {
+fn fold_ident(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
-fn exact(name: impl Into<String>) -> Ident {
+fn quoted_ident(name: impl Into<String>) -> Ident {
     Ident::with_quote('"', name)
 }
 
 /// Returns the name of a built-in function or type, which may be qualified with a system schema.
-fn builtin(name: &ObjectName) -> Result<String> {
-    let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
+fn builtin_name(name: &ObjectName) -> Result<String> {
+    let parts: Vec<String> =
+        name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
     match &parts[..] {
         [name] => Ok(name.clone()),
         [schema, name] if schema == "pg_catalog" || schema == "information_schema" => {
@@ -211,17 +228,17 @@ fn builtin(name: &ObjectName) -> Result<String> {
     }
 }
 
-fn path(name: &ObjectName) -> Vec<Ident> {
+fn name_parts(name: &ObjectName) -> Vec<Ident> {
     name.0.iter().filter_map(|part| part.as_ident().cloned()).collect()
 }
 
-fn function(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
+fn function_node(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
     let args = arguments
         .into_iter()
         .map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)))
         .collect();
     Function {
-        name: ObjectName::from(vec![exact(name)]),
+        name: ObjectName::from(vec![quoted_ident(name)]),
         args: FunctionArguments::List(FunctionArgumentList {
             duplicate_treatment: None,
             args,
@@ -239,13 +256,13 @@ fn function(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
 /// Builds a call for [`typing`] to resolve. It is encoded as an operator, because only DataFusion's
 /// operator hook provides the argument types.
 fn call(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
-    let left = Box::new(Expr::Function(function(typing::ARGUMENTS, arguments)));
+    let left = Box::new(Expr::Function(function_node(typing::ARGUMENTS, arguments)));
     Expr::BinaryOp { left, op: BinaryOperator::Custom(name.to_owned()), right: Box::new(null()) }
 }
 
 /// Parses an internal query and substitutes `parts` for `$1`, `$2`, …
-fn template(sql: &str, parts: &[Expr]) -> Result<Query> {
-    let mut query = tokens::query(sql)?;
+fn query_from_template(sql: &str, parts: &[Expr]) -> Result<Query> {
+    let mut query = tokens::parse_query(sql)?;
     let _: ControlFlow<()> = visit_expressions_mut(&mut query, |expr| {
         if let Expr::Value(said) = expr
             && let Value::Placeholder(place) = &said.value

@@ -8,69 +8,77 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::expressions::name_of_type;
-use super::{builtin, folded, function, joins_conditions, number, relations, take, text};
-use crate::error::{WRONG_TYPE, fault};
+use super::expressions::cast_column_name;
+use super::{
+    builtin_name, fold_ident, function_node, is_and_or, number_lit, relations, string_lit,
+    take_expr,
+};
+use crate::error::{WRONG_TYPE, pg_error};
 
 /// The parameter names of `make_interval`, which is usually called with named arguments.
 const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
 
 /// Corrects one expression, before its subexpressions are visited.
-pub(super) fn correct(expr: &mut Expr) -> Result<()> {
-    rebind(expr);
+pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
+    fix_distinct_precedence(expr);
     match expr {
         // `-2 ^ 2` is 4.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
             if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
         {
-            *expr = take(inner);
+            *expr = take_expr(inner);
             if let Expr::BinaryOp { left, .. } = expr {
-                **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take(left)) };
+                **left =
+                    Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take_expr(left)) };
             }
         }
         // Make the sign part of the literal, because the smallest integer has no positive
         // counterpart.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
-            if digits(inner).is_some_and(|digits| !digits.starts_with('-')) =>
+            if as_number_literal(inner).is_some_and(|digits| !digits.starts_with('-')) =>
         {
-            *expr = number(format!("-{inner}"));
+            *expr = number_lit(format!("-{inner}"));
         }
         // A float literal may be out of range for `numeric`.
         Expr::Cast { expr: inner, data_type, .. }
-            if digits(inner).is_some() && name_of_type(data_type).starts_with("float") =>
+            if as_number_literal(inner).is_some()
+                && cast_column_name(data_type).starts_with("float") =>
         {
-            **inner = text(inner.to_string());
+            **inner = string_lit(inner.to_string());
         }
         Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
-            if builtin(name)? == "array" =>
+            if builtin_name(name)? == "array" =>
         {
-            *expr = Expr::Subquery(Box::new(relations::gathered(Clone::clone(query))?));
+            *expr =
+                Expr::Subquery(Box::new(relations::array_subquery_to_agg(Clone::clone(query))?));
         }
-        Expr::Function(function) if builtin(&function.name)? == "make_interval" => {
-            by_places(function)?
+        Expr::Function(function) if builtin_name(&function.name)? == "make_interval" => {
+            named_args_to_positional(function)?
         }
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
-            list.args.iter_mut().try_for_each(as_expression)?
+            list.args.iter_mut().try_for_each(wildcard_to_row_expr)?
         }
         Expr::Identifier(name)
             if name.quote_style.is_none()
-                && ["current_schema", "current_role"].contains(&folded(name).as_str()) =>
+                && ["current_schema", "current_role"].contains(&fold_ident(name).as_str()) =>
         {
-            *expr = Expr::Function(function(&folded(name), []));
+            *expr = Expr::Function(function_node(&fold_ident(name), []));
         }
-        Expr::CompoundFieldAccess { root, access_chain } => tell_fields(root, access_chain),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            split_column_from_fields(root, access_chain)
+        }
         // The operand is a single array, not the rows of a subquery.
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
-            if relations::is_array_of_query(right) =>
+            if relations::is_array_subquery(right) =>
         {
-            **right = Expr::Function(function("coalesce", [take(right)]));
+            **right = Expr::Function(function_node("coalesce", [take_expr(right)]));
         }
         // PostgreSQL would concatenate onto the boolean result of the match.
         Expr::BinaryOp { op, right, .. }
             if op.to_string().contains('~')
                 && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
         {
-            return Err(fault(
+            return Err(pg_error(
                 WRONG_TYPE,
                 format!("{op} binds as tightly as ||; write the pattern in parentheses"),
             ));
@@ -81,9 +89,9 @@ pub(super) fn correct(expr: &mut Expr) -> Result<()> {
 }
 
 /// Turns the argument `t.*` into an expression for the whole row of `t`.
-fn as_expression(argument: &mut FunctionArg) -> Result<()> {
+fn wildcard_to_row_expr(argument: &mut FunctionArg) -> Result<()> {
     let FunctionArg::Unnamed(said) = argument else {
-        return relations::argument(argument).map(drop);
+        return relations::argument_expr(argument).map(drop);
     };
     if let FunctionArgExpr::QualifiedWildcard(table) = said {
         *said =
@@ -94,7 +102,7 @@ fn as_expression(argument: &mut FunctionArg) -> Result<()> {
 
 /// Separates column names from field names. In `t.x[1].y`, the leading names identify a column.
 /// Later names are fields and must not be resolved as columns.
-fn tell_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
+fn split_column_from_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
     if let Expr::Identifier(first) = root {
         let mut path = vec![first.clone()];
         while let Some(AccessExpr::Dot(Expr::Identifier(next))) = chain.first() {
@@ -105,13 +113,13 @@ fn tell_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
     }
     for access in chain {
         if let AccessExpr::Dot(Expr::Identifier(field)) = access {
-            *access = AccessExpr::Dot(text(folded(field)));
+            *access = AccessExpr::Dot(string_lit(fold_ident(field)));
         }
     }
 }
 
 /// Returns the precedence and right operand of `OR`, `AND`, `NOT` or `IS DISTINCT FROM`.
-fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
+fn logical_op_operand(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
     match expr {
         Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
         Expr::BinaryOp { op: BinaryOperator::And, right, .. } => Some((1, right)),
@@ -122,46 +130,48 @@ fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
 }
 
 /// Fixes precedence. In `a IS DISTINCT FROM b AND c`, the parser compares `a` with `b AND c`.
-fn rebind(expr: &mut Expr) {
-    let Some((own, right)) = loose(expr) else { return };
-    rebind(right);
-    let is_looser =
-        |part: &mut Expr| joins_conditions(part) && loose(part).is_some_and(|(its, _)| its < own);
+fn fix_distinct_precedence(expr: &mut Expr) {
+    let Some((own, right)) = logical_op_operand(expr) else { return };
+    fix_distinct_precedence(right);
+    let is_looser = |part: &mut Expr| {
+        is_and_or(part) && logical_op_operand(part).is_some_and(|(its, _)| its < own)
+    };
     if !is_looser(right) {
         return;
     }
-    let mut all = take(right);
+    let mut all = take_expr(right);
     let mut first = &mut all;
     while is_looser(first) {
         let Expr::BinaryOp { left, .. } = first else { return };
         first = left;
     }
-    *right = take(first);
-    *first = take(expr);
+    *right = take_expr(first);
+    *first = take_expr(expr);
     *expr = all;
 }
 
-fn digits(expr: &Expr) -> Option<&str> {
+fn as_number_literal(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => Some(digits),
         _ => None,
     }
 }
 
-fn by_places(call: &mut Function) -> Result<()> {
+fn named_args_to_positional(call: &mut Function) -> Result<()> {
     let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
-    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number(0)));
+    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number_lit(0)));
     for (at, argument) in list.args.drain(..).enumerate() {
         let (at, value) = match argument {
             FunctionArg::Named { name, arg, .. }
             | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                (OF_INTERVAL.iter().position(|known| *known == folded(&name)), arg)
+                (OF_INTERVAL.iter().position(|known| *known == fold_ident(&name)), arg)
             }
             FunctionArg::Unnamed(arg) => (Some(at), arg),
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };
-        let unknown =
-            || fault(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")));
+        let unknown = || {
+            pg_error(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")))
+        };
         *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
     }
     list.args = all.map(FunctionArg::Unnamed).into();

@@ -10,11 +10,14 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::SYNTAX_ERROR;
 
-use super::{builtin, exact, expressions, folded, function, number, read_only, template};
-use crate::error::{fault, unsupported};
+use super::{
+    builtin_name, expressions, fold_ident, function_node, number_lit, query_from_template,
+    quoted_ident, read_only_error,
+};
+use crate::error::{pg_error, unsupported};
 use crate::{MARK, catalog, tokens};
 
-pub(crate) fn of_body(body: SetExpr) -> Query {
+pub(crate) fn query_from_body(body: SetExpr) -> Query {
     let (with, order_by, limit_clause, fetch, for_clause, settings, format_clause) =
         Default::default();
     Query {
@@ -32,25 +35,25 @@ pub(crate) fn of_body(body: SetExpr) -> Query {
 }
 
 /// Returns a placeholder for a query body that was moved out.
-pub(super) fn no_rows() -> SetExpr {
+pub(super) fn placeholder_body() -> SetExpr {
     SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
 }
 
-pub(crate) fn derived(query: Query, alias: Option<TableAlias>) -> TableFactor {
+pub(crate) fn derived_table(query: Query, alias: Option<TableAlias>) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
 }
 
-pub(super) fn alias(name: &str, columns: &[&str]) -> TableAlias {
+pub(super) fn table_alias(name: &str, columns: &[&str]) -> TableAlias {
     let columns = columns
         .iter()
-        .map(|name| TableAliasColumnDef { name: exact(*name), data_type: None })
+        .map(|name| TableAliasColumnDef { name: quoted_ident(*name), data_type: None })
         .collect();
-    TableAlias { explicit: true, name: exact(name), columns, at: None }
+    TableAlias { explicit: true, name: quoted_ident(name), columns, at: None }
 }
 
 /// Parses an internal query and replaces its first table with `table`.
-pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
-    let mut query = tokens::query(sql)?;
+pub(super) fn query_over_table(sql: &str, table: TableFactor) -> Result<Query> {
+    let mut query = tokens::parse_query(sql)?;
     if let SetExpr::Select(select) = query.body.as_mut()
         && let Some(from) = select.from.first_mut()
     {
@@ -61,32 +64,32 @@ pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
 
 /// Marks a query so that it is not wrapped. The marker is an empty `SETTINGS` clause, which
 /// PostgreSQL lacks and DataFusion ignores.
-fn keep(query: &mut Query) {
+fn mark_no_wrap(query: &mut Query) {
     query.settings = Some(Vec::new());
 }
 
 /// Removes parentheses around a whole query body, and merges the clauses inside them with those
 /// outside.
-fn unwrap(query: &mut Query) -> Result<()> {
-    fn add<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
+fn flatten_parentheses(query: &mut Query) -> Result<()> {
+    fn merge_clause<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
         match inner.and_then(|inner| outer.replace(inner)) {
-            Some(_) => Err(fault(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
+            Some(_) => Err(pg_error(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
             None => Ok(()),
         }
     }
     while let SetExpr::Query(inner) = query.body.as_mut() {
-        let inner = std::mem::replace(inner.as_mut(), of_body(no_rows()));
+        let inner = std::mem::replace(inner.as_mut(), query_from_body(placeholder_body()));
         query.body = inner.body;
         query.locks.extend(inner.locks);
-        add(&mut query.with, inner.with, "WITH")?;
-        add(&mut query.order_by, inner.order_by, "ORDER BY")?;
-        add(&mut query.fetch, inner.fetch, "FETCH")?;
+        merge_clause(&mut query.with, inner.with, "WITH")?;
+        merge_clause(&mut query.order_by, inner.order_by, "ORDER BY")?;
+        merge_clause(&mut query.fetch, inner.fetch, "FETCH")?;
         match (&mut query.limit_clause, inner.limit_clause) {
             (
                 Some(LimitClause::LimitOffset { limit, offset, .. }),
                 Some(LimitClause::LimitOffset { limit: count, offset: skip, .. }),
-            ) => add(limit, count, "LIMIT").and(add(offset, skip, "OFFSET"))?,
-            (outer, inner) => add(outer, inner, "LIMIT")?,
+            ) => merge_clause(limit, count, "LIMIT").and(merge_clause(offset, skip, "OFFSET"))?,
+            (outer, inner) => merge_clause(outer, inner, "LIMIT")?,
         }
     }
     Ok(())
@@ -94,10 +97,10 @@ fn unwrap(query: &mut Query) -> Result<()> {
 
 /// Normalizes a query's outer clauses. `VALUES` and set operations are moved into `FROM`, where
 /// their column types are resolved.
-pub(super) fn query(query: &mut Query) -> Result<()> {
-    unwrap(query)?;
+pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
+    flatten_parentheses(query)?;
     if !query.locks.is_empty() {
-        return Err(read_only());
+        return Err(read_only_error());
     }
     if let Some(fetch) = query.fetch.take() {
         if fetch.with_ties || fetch.percent {
@@ -109,28 +112,28 @@ pub(super) fn query(query: &mut Query) -> Result<()> {
             } else {
                 None
             };
-        let limit = Some(fetch.quantity.unwrap_or_else(|| number(1)));
+        let limit = Some(fetch.quantity.unwrap_or_else(|| number_lit(1)));
         query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
     }
     for table in
         query.with.iter_mut().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables)
     {
-        let own = folded(&table.alias.name);
+        let own = fold_ident(&table.alias.name);
         let is_own = |name: &ObjectName| {
-            if builtin(name).is_ok_and(|name| name == own) {
+            if builtin_name(name).is_ok_and(|name| name == own) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         };
         if visit_relations(&table.query, is_own).is_break() {
-            keep(&mut table.query);
+            mark_no_wrap(&mut table.query);
         }
     }
     if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
-        let mut inner = of_body(std::mem::replace(&mut query.body, no_rows()));
-        keep(&mut inner);
-        query.body = over("SELECT * FROM t", derived(inner, None))?.body;
+        let mut inner = query_from_body(std::mem::replace(&mut query.body, placeholder_body()));
+        mark_no_wrap(&mut inner);
+        query.body = query_over_table("SELECT * FROM t", derived_table(inner, None))?.body;
     }
     Ok(())
 }
@@ -146,16 +149,21 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
 }
 
 /// Rewrites table functions and catalog views as subqueries.
-pub(super) fn table(table: &mut TableFactor) -> Result<()> {
+pub(super) fn expand_table_factor(table: &mut TableFactor) -> Result<()> {
     let call = |name: &ObjectName, args: &[FunctionArg]| {
-        Result::<_>::Ok((builtin(name)?, args.iter().map(argument).collect::<Result<Vec<_>>>()?))
+        Result::<_>::Ok((
+            builtin_name(name)?,
+            args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?,
+        ))
     };
     let ((name, arguments), is_numbered, said) = match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
-        TableFactor::Table { args: None, .. } => return named(table),
+        TableFactor::Table { args: None, .. } => return resolve_catalog_table(table),
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
-        TableFactor::Table { alias: Some(own), .. } if own.name == exact(MARK) => return Ok(()),
+        TableFactor::Table { alias: Some(own), .. } if own.name == quoted_ident(MARK) => {
+            return Ok(());
+        }
         TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
             (call(name, &args.args)?, *with_ordinality, alias.take())
         }
@@ -167,7 +175,7 @@ pub(super) fn table(table: &mut TableFactor) -> Result<()> {
         }
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
-    let mut said = said.unwrap_or_else(|| alias(&name, &[]));
+    let mut said = said.unwrap_or_else(|| table_alias(&name, &[]));
     let is_column = |expr: &Expr| match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
         Expr::Function(Function { args: FunctionArguments::List(list), .. })
@@ -180,17 +188,21 @@ pub(super) fn table(table: &mut TableFactor) -> Result<()> {
         _ => ControlFlow::Continue(()),
     };
     let lateral = visit_expressions(&arguments, is_column).is_break();
-    let (query, mut columns) = match catalog::view(&format!("pg_catalog.{name}()")) {
-        Some(view) => (tokens::query(view)?, Vec::new()),
-        None => rows_of(&name, &arguments, is_numbered)?,
+    let (query, mut columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
+        Some(view) => (tokens::parse_query(view)?, Vec::new()),
+        None => table_function_query(&name, &arguments, is_numbered)?,
     };
     if let Some(first) = columns.first_mut().filter(|first| first.is_empty()) {
-        *first =
-            if name.contains("_array_elements") { "value".to_owned() } else { folded(&said.name) };
+        *first = if name.contains("_array_elements") {
+            "value".to_owned()
+        } else {
+            fold_ident(&said.name)
+        };
     }
     let unsaid = columns.into_iter().skip(said.columns.len());
-    said.columns
-        .extend(unsaid.map(|name| TableAliasColumnDef { name: exact(name), data_type: None }));
+    said.columns.extend(
+        unsaid.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
+    );
     *table = TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
@@ -200,7 +212,7 @@ pub(super) fn table(table: &mut TableFactor) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn argument(argument: &FunctionArg) -> Result<Expr> {
+pub(super) fn argument_expr(argument: &FunctionArg) -> Result<Expr> {
     match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr.clone()),
         other => Err(unsupported(format!("{other} as an argument"))),
@@ -208,32 +220,37 @@ pub(super) fn argument(argument: &FunctionArg) -> Result<Expr> {
 }
 
 /// Qualifies catalog table names with their schema, and expands catalog views.
-fn named(table: &mut TableFactor) -> Result<()> {
+fn resolve_catalog_table(table: &mut TableFactor) -> Result<()> {
     let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
-    let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
+    let parts: Vec<String> =
+        name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
     if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
-        return Err(fault(
+        return Err(pg_error(
             SYNTAX_ERROR,
             "syntax error: a table name must be unquoted or in double quotes",
         ));
     }
-    said.get_or_insert_with(|| alias(parts.last().map_or("", String::as_str), &[]));
+    said.get_or_insert_with(|| table_alias(parts.last().map_or("", String::as_str), &[]));
     let (schema, own) = match &parts[..] {
-        [own] if own.starts_with("pg_") && catalog::has(own) => ("pg_catalog", own),
+        [own] if own.starts_with("pg_") && catalog::has_relation(own) => ("pg_catalog", own),
         // Ignore the database name, which a client may choose freely.
         [.., schema, own] => (schema.as_str(), own),
         _ => return Ok(()),
     };
-    *name = ObjectName::from(vec![exact(schema), exact(own)]);
-    if let Some(view) = catalog::view(&format!("{schema}.{own}")) {
-        *table = derived(tokens::query(view)?, said.take());
+    *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(own)]);
+    if let Some(view) = catalog::view_definition(&format!("{schema}.{own}")) {
+        *table = derived_table(tokens::parse_query(view)?, said.take());
     }
     Ok(())
 }
 
 /// Returns the query that produces a function's rows, and its column names. An empty name means
 /// that the column is named after the table.
-fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, Vec<String>)> {
+fn table_function_query(
+    name: &str,
+    arguments: &[Expr],
+    is_numbered: bool,
+) -> Result<(Query, Vec<String>)> {
     let whole = |argument: &Expr| match argument {
         Expr::Value(said) => matches!(said.value, Value::Number(..))
             .then(|| said.to_string().parse::<i64>().ok())
@@ -253,15 +270,16 @@ fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, 
             if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
         let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
         return Ok((
-            tokens::query(&format!(
+            tokens::parse_query(&format!(
                 "SELECT value::{kind} FROM generate_series({}) AS \"{MARK}\"",
                 bounds.join(", ")
             ))?,
             vec![String::new()],
         ));
     }
-    let call = |name: &str| Expr::Function(function(name, arguments.to_vec()));
-    let list = |name: &str| Expr::Function(function(&format!("{MARK}{name}"), arguments.to_vec()));
+    let call = |name: &str| Expr::Function(function_node(name, arguments.to_vec()));
+    let list =
+        |name: &str| Expr::Function(function_node(&format!("{MARK}{name}"), arguments.to_vec()));
     let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
         "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
         "unnest" => (vec![""], arguments.to_owned()),
@@ -272,11 +290,11 @@ fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, 
                 list(name),
             ],
         ),
-        _ if expressions::gives_rows(name) && name != "regexp_matches" => {
+        _ if expressions::is_set_returning(name) && name != "regexp_matches" => {
             (vec![""], vec![list(name)])
         }
         _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
-        _ => return Ok((template("SELECT $1", &[call(name)])?, vec![String::new()])),
+        _ => return Ok((query_from_template("SELECT $1", &[call(name)])?, vec![String::new()])),
     };
     let mut items: Vec<String> =
         (1..=lists.len()).map(|place| format!("unnest(${place}) AS c{place}")).collect();
@@ -288,7 +306,7 @@ fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, 
         columns.push("ordinality");
     }
     let has_query = |expr: &Expr| {
-        if matches!(expr, Expr::Subquery(_)) || is_array_of_query(expr) {
+        if matches!(expr, Expr::Subquery(_)) || is_array_subquery(expr) {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -299,20 +317,23 @@ fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, 
             "a subquery as the argument of {name} with several columns"
         )));
     }
-    let query = template(&format!("SELECT {}", items.join(", ")), &lists)?;
+    let query = query_from_template(&format!("SELECT {}", items.join(", ")), &lists)?;
     Ok((query, columns.into_iter().map(str::to_owned).collect()))
 }
 
-pub(super) fn is_array_of_query(expr: &Expr) -> bool {
+pub(super) fn is_array_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)))
 }
 
 /// Returns the alias for the rows of `ARRAY(SELECT …)`.
-pub(super) fn of_array() -> TableAlias {
-    alias(&format!("array{MARK}"), &["item"])
+pub(super) fn array_subquery_alias() -> TableAlias {
+    table_alias(&format!("array{MARK}"), &["item"])
 }
 
 /// Rewrites `ARRAY(SELECT …)` as an aggregate that preserves row order.
-pub(super) fn gathered(query: Query) -> Result<Query> {
-    over("SELECT coalesce(array_agg(item), '{}') FROM t", derived(query, Some(of_array())))
+pub(super) fn array_subquery_to_agg(query: Query) -> Result<Query> {
+    query_over_table(
+        "SELECT coalesce(array_agg(item), '{}') FROM t",
+        derived_table(query, Some(array_subquery_alias())),
+    )
 }

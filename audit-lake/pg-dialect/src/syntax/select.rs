@@ -11,48 +11,53 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::scope::{self, NameScope, ScopeColumn};
-use super::size_limits::{ITEMS_MAX, within};
+use super::size_limits::{ITEMS_MAX, check_limit};
 use super::{
-    SyntaxRewriter, and, call, column_names, exact, function, number, path, read_only, size_limits,
-    take, windows,
+    SyntaxRewriter, and, call, column_names, function_node, name_parts, number_lit, quoted_ident,
+    read_only_error, size_limits, take_expr, windows,
 };
-use crate::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted, unsupported};
-use crate::shown;
+use crate::display_name;
+use crate::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, pg_error, quote_value, unsupported};
 
 /// A select list.
 pub(super) struct SelectList {
     columns: Vec<ScopeColumn>,
     /// The plan's name for each item. DataFusion rejects duplicate names, and would confuse an item
     /// with an input column of the same name.
-    pub(super) fields: Vec<String>,
+    pub(super) plan_names: Vec<String>,
 }
 
 impl SelectList {
     pub(super) fn new(columns: Vec<ScopeColumn>, from: &NameScope) -> Self {
-        let read: HashSet<&Expr> = from.values().collect();
-        let taken: Vec<String> = from.values().filter_map(scope::field).cloned().collect();
+        let read: HashSet<&Expr> = from.column_exprs().collect();
+        let taken: Vec<String> =
+            from.column_exprs().filter_map(scope::plan_column_name).cloned().collect();
         let mut fields = Vec::new();
         for (at, ScopeColumn { name, value }) in columns.iter().enumerate() {
-            let kept = scope::field(value)
-                .filter(|own| shown(own) == name && read.contains(value) && !fields.contains(*own));
-            fields.push(kept.cloned().unwrap_or_else(|| scope::unused(name, at, &taken)));
+            let kept = scope::plan_column_name(value).filter(|own| {
+                display_name(own) == name && read.contains(value) && !fields.contains(*own)
+            });
+            fields
+                .push(kept.cloned().unwrap_or_else(|| scope::unique_column_name(name, at, &taken)));
         }
-        Self { columns, fields }
+        Self { columns, plan_names: fields }
     }
 
     /// Returns the alias for item `at`, or `None` if it is an input column that keeps its name.
-    fn alias(&self, at: usize, from: &NameScope) -> Option<Ident> {
-        let is_taken = from.values().any(|value| scope::field(value) == Some(&self.fields[at]));
-        (!is_taken).then(|| exact(&self.fields[at]))
+    fn item_alias(&self, at: usize, from: &NameScope) -> Option<Ident> {
+        let is_taken = from
+            .column_exprs()
+            .any(|value| scope::plan_column_name(value) == Some(&self.plan_names[at]));
+        (!is_taken).then(|| quoted_ident(&self.plan_names[at]))
     }
 
     /// Builds the select list for DataFusion. `is_answer` is true if the columns are sent to the
     /// client.
-    pub(super) fn list(&self, from: &NameScope, is_answer: bool) -> Vec<SelectItem> {
+    pub(super) fn to_select_items(&self, from: &NameScope, is_answer: bool) -> Vec<SelectItem> {
         let item = |(at, column): (usize, &ScopeColumn)| {
             let value = column.value.clone();
             let expr = if is_answer { call("shown", [value]) } else { value };
-            match self.alias(at, from) {
+            match self.item_alias(at, from) {
                 Some(alias) => SelectItem::ExprWithAlias { expr, alias },
                 None => SelectItem::UnnamedExpr(expr),
             }
@@ -61,60 +66,61 @@ impl SelectList {
     }
 
     /// Returns the index of the item that a key of `clause` refers to, by position or by name.
-    fn meant(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
-        if let Some(at) = column_names::place(key) {
+    fn referenced_item(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
+        if let Some(at) = column_names::ordinal_position(key) {
             let text = || format!("{clause} position {} is not in select list", at + 1);
             return self
                 .columns
                 .get(at)
                 .map(|_| Some(at))
-                .ok_or_else(|| fault(INVALID_REFERENCE, text()));
+                .ok_or_else(|| pg_error(INVALID_REFERENCE, text()));
         }
         let Expr::Identifier(said) = key else { return Ok(None) };
-        let name = scope::name(said);
+        let name = scope::normalize_ident(said);
         let mut named = self.columns.iter().enumerate().filter(|(_, item)| item.name == name);
         match named.next() {
-            Some((_, first)) if named.any(|(_, other)| other.value != first.value) => {
-                Err(fault(AMBIGUOUS_COLUMN, format!("{clause} {} is ambiguous", quoted(&name))))
-            }
+            Some((_, first)) if named.any(|(_, other)| other.value != first.value) => Err(
+                pg_error(AMBIGUOUS_COLUMN, format!("{clause} {} is ambiguous", quote_value(&name))),
+            ),
             first => Ok(first.map(|(at, _)| at)),
         }
     }
 }
 
-fn unwrap(key: &mut Expr) {
+fn strip_parentheses(key: &mut Expr) {
     while let Expr::Nested(inner) = key {
-        *key = take(inner);
+        *key = take_expr(inner);
     }
 }
 
 impl SyntaxRewriter {
     /// Rewrites a `SELECT` and returns its columns' names in the plan.
-    pub(super) fn select(
+    pub(super) fn rewrite_select(
         &mut self,
         select: &mut Select,
         order: &mut Option<OrderBy>,
     ) -> Result<Vec<String>> {
         if select.into.is_some() {
-            return Err(read_only());
+            return Err(read_only_error());
         }
-        size_limits::select(select)?;
+        size_limits::check_select(select)?;
         let named = std::mem::take(&mut select.named_window);
-        windows::write_out(&named, &mut select.projection, &mut self.sizes)?;
-        windows::write_out(&named, &mut select.distinct, &mut self.sizes)?;
-        windows::write_out(&named, order, &mut self.sizes)?;
+        windows::inline_named_windows(&named, &mut select.projection, &mut self.budget)?;
+        windows::inline_named_windows(&named, &mut select.distinct, &mut self.budget)?;
+        windows::inline_named_windows(&named, order, &mut self.budget)?;
         let (mut tables, mut from) = (std::mem::take(&mut select.from), NameScope::default());
         for all in &mut tables {
-            from = from.and(&self.joined(all, &from)?)?;
+            from = from.concat_checked(&self.rewrite_joins(all, &from)?)?;
         }
-        let items = self.within(from.clone(), |this| this.clauses(select, order, &from))?;
-        select.projection = items.list(&from, self.depth == 1);
+        let items =
+            self.with_scope(from.clone(), |this| this.rewrite_clauses(select, order, &from))?;
+        select.projection = items.to_select_items(&from, self.depth == 1);
         select.from = tables;
-        Ok(items.fields)
+        Ok(items.plan_names)
     }
 
     /// Rewrites all clauses except `FROM`. Removes the select list from `select` and returns it.
-    fn clauses(
+    fn rewrite_clauses(
         &mut self,
         select: &mut Select,
         order: &mut Option<OrderBy>,
@@ -122,28 +128,28 @@ impl SyntaxRewriter {
     ) -> Result<SelectList> {
         let mut columns = Vec::new();
         for item in std::mem::take(&mut select.projection) {
-            columns.extend(self.item(item, from)?);
-            within(columns.len(), ITEMS_MAX, "columns in a select list")?;
+            columns.extend(self.expand_select_item(item, from)?);
+            check_limit(columns.len(), ITEMS_MAX, "columns in a select list")?;
         }
         let (items, mut distinct) = (SelectList::new(columns, from), select.distinct.take());
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
-            return Err(fault(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
+            return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
         let (is_grouped, keys) =
-            (!keys.is_empty(), self.group_by(std::mem::take(keys), &items, from)?);
+            (!keys.is_empty(), self.rewrite_group_by(std::mem::take(keys), &items, from)?);
         if keys.is_empty() && (is_grouped || select.having.is_some()) {
             // All rows form one group, which DataFusion creates only if there is an aggregate.
-            let counted = Expr::IsNotNull(Box::new(Expr::Function(function("count", []))));
+            let counted = Expr::IsNotNull(Box::new(Expr::Function(function_node("count", []))));
             select.having = select.having.take().into_iter().chain([counted]).reduce(and);
         }
         // The remaining clauses cannot refer to select list items.
-        self.part(select)?;
-        let ordered_by = self.order_by(order, &items, from)?;
+        self.rewrite_exprs(select)?;
+        let ordered_by = self.rewrite_order_by(order, &items, from)?;
         if let Some(Distinct::On(keys)) = &mut distinct {
-            within(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
+            check_limit(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
             for key in keys.iter_mut() {
-                if let Some(at) = self.key(key, &items, "DISTINCT ON")? {
-                    *key = self.sizes.copy(&items.columns[at].value)?;
+                if let Some(at) = self.resolve_key_item(key, &items, "DISTINCT ON")? {
+                    *key = self.budget.clone_counted(&items.columns[at].value)?;
                 }
             }
             let mut known = HashSet::new();
@@ -158,7 +164,7 @@ impl SyntaxRewriter {
     }
 
     /// Rewrites `ORDER BY` and returns its key expressions.
-    fn order_by(
+    fn rewrite_order_by(
         &mut self,
         order: &mut Option<OrderBy>,
         items: &SelectList,
@@ -167,71 +173,86 @@ impl SyntaxRewriter {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
             return Ok(Vec::new());
         };
-        within(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
+        check_limit(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
         let value = |key: &mut Expr| {
-            let Some(at) = self.key(key, items, "ORDER BY")? else { return Ok(key.clone()) };
-            let own = self.sizes.copy(&items.columns[at].value)?;
-            *key = items.alias(at, from).map_or_else(|| own.clone(), Expr::Identifier);
+            let Some(at) = self.resolve_key_item(key, items, "ORDER BY")? else {
+                return Ok(key.clone());
+            };
+            let own = self.budget.clone_counted(&items.columns[at].value)?;
+            *key = items.item_alias(at, from).map_or_else(|| own.clone(), Expr::Identifier);
             Ok(own)
         };
         keys.iter_mut().map(|key| &mut key.expr).map(value).collect()
     }
 
     /// Expands a select list item into its columns.
-    fn item(&mut self, item: SelectItem, from: &NameScope) -> Result<Vec<ScopeColumn>> {
-        let name =
-            column_names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
+    fn expand_select_item(
+        &mut self,
+        item: SelectItem,
+        from: &NameScope,
+    ) -> Result<Vec<ScopeColumn>> {
+        let name = column_names::item_name_and_expr(&item)
+            .map(|(name, _)| display_name(&name).to_owned())
+            .unwrap_or_default();
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
-                self.part(&mut value)?;
+                self.rewrite_exprs(&mut value)?;
                 // DataFusion would type a bare integer literal as `bigint`.
                 let value =
                     if let Expr::Value(_) = value { call("itself", [value]) } else { value };
                 return Ok(vec![ScopeColumn { name, value }]);
             }
-            SelectItem::Wildcard(_) if from.tables() == 0 => {
-                return Err(fault(SYNTAX_ERROR, "SELECT * with no tables specified is not valid"));
+            SelectItem::Wildcard(_) if from.table_count() == 0 => {
+                return Err(pg_error(
+                    SYNTAX_ERROR,
+                    "SELECT * with no tables specified is not valid",
+                ));
             }
             SelectItem::Wildcard(_) => &from.columns,
             SelectItem::QualifiedWildcard(
                 SelectItemQualifiedWildcardKind::ObjectName(table),
                 _,
-            ) => &self.scopes.table(&path(&table))?.columns,
+            ) => &self.scopes.resolve_table(&name_parts(&table))?.columns,
             other => return Err(unsupported(format!("{other} in a select list"))),
         };
-        self.sizes.columns(all)
+        self.budget.clone_columns(all)
     }
 
     /// Returns the index of the item that a key refers to or repeats. A bare name prefers an output
     /// column; a name inside an expression is an input column.
-    fn key(&mut self, key: &mut Expr, items: &SelectList, clause: &str) -> Result<Option<usize>> {
-        unwrap(key);
-        if let Some(at) = items.meant(key, clause)? {
+    fn resolve_key_item(
+        &mut self,
+        key: &mut Expr,
+        items: &SelectList,
+        clause: &str,
+    ) -> Result<Option<usize>> {
+        strip_parentheses(key);
+        if let Some(at) = items.referenced_item(key, clause)? {
             return Ok(Some(at));
         }
-        self.part(key)?;
+        self.rewrite_exprs(key)?;
         Ok(items.columns.iter().position(|item| item.value == *key))
     }
 
     /// Resolves a `GROUP BY` key, where an input column takes precedence over an output column with
     /// the same name.
-    fn group_key(
+    fn resolve_group_key(
         &mut self,
         key: &mut Expr,
         items: &SelectList,
         from: &NameScope,
     ) -> Result<Option<usize>> {
-        unwrap(key);
-        let is_read = matches!(key, Expr::Identifier(said) if scope::only(&from.columns, &scope::name(said))?.is_some());
-        let meant = if is_read { None } else { items.meant(key, "GROUP BY")? };
+        strip_parentheses(key);
+        let is_read = matches!(key, Expr::Identifier(said) if scope::find_unique_column(&from.columns, &scope::normalize_ident(said))?.is_some());
+        let meant = if is_read { None } else { items.referenced_item(key, "GROUP BY")? };
         if meant.is_none() {
-            self.part(key)?;
+            self.rewrite_exprs(key)?;
         }
         Ok(meant)
     }
 
-    fn group_by(
+    fn rewrite_group_by(
         &mut self,
         keys: Vec<Expr>,
         items: &SelectList,
@@ -243,12 +264,12 @@ impl SyntaxRewriter {
             // DataFusion treats numbers as positions only outside grouping sets.
             if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
                 for key in sets.iter_mut().flatten() {
-                    if let Some(at) = self.group_key(key, items, from)? {
-                        *key = self.sizes.copy(&items.columns[at].value)?;
+                    if let Some(at) = self.resolve_group_key(key, items, from)? {
+                        *key = self.budget.clone_counted(&items.columns[at].value)?;
                     }
                 }
-            } else if let Some(at) = self.group_key(key, items, from)? {
-                *key = number(at + 1);
+            } else if let Some(at) = self.resolve_group_key(key, items, from)? {
+                *key = number_lit(at + 1);
             }
         }
         Ok(keys)

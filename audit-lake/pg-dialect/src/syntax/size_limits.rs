@@ -10,9 +10,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::joins_conditions;
+use super::is_and_or;
 use super::scope::ScopeColumn;
-use crate::error::fault;
+use crate::error::pg_error;
 
 /// The maximum nesting depth of expressions, not counting `AND` and `OR`.
 const DEPTH_MAX: usize = 128;
@@ -31,74 +31,76 @@ const TABLES_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct TreeBudget {
     depth: usize,
-    parts: usize,
+    nodes: usize,
 }
 
-pub(super) fn within(count: usize, most: usize, what: &str) -> Result<()> {
+pub(super) fn check_limit(count: usize, most: usize, what: &str) -> Result<()> {
     match count <= most {
         true => Ok(()),
-        false => Err(fault(TOO_LARGE, format!("a statement may have at most {most} {what}"))),
+        false => Err(pg_error(TOO_LARGE, format!("a statement may have at most {most} {what}"))),
     }
 }
 
-fn levels(expr: &Expr) -> usize {
+fn depth_cost(expr: &Expr) -> usize {
     match expr {
         Expr::CompoundFieldAccess { access_chain, .. } => access_chain.len(),
-        other => usize::from(!joins_conditions(other)),
+        other => usize::from(!is_and_or(other)),
     }
 }
 
 impl TreeBudget {
-    fn count(&mut self, parts: usize) -> Result<()> {
-        self.parts += parts;
-        within(
-            self.parts,
+    fn charge_nodes(&mut self, parts: usize) -> Result<()> {
+        self.nodes += parts;
+        check_limit(
+            self.nodes,
             PARTS_MAX,
             "expression nodes after expansion; split it into smaller statements",
         )
     }
 
     pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
-        self.depth += levels(expr);
+        self.depth += depth_cost(expr);
         let what =
             "levels in an expression; write its parts with WITH, or concat() instead of many ||";
-        within(self.depth, DEPTH_MAX, what).and_then(|()| self.count(1))
+        check_limit(self.depth, DEPTH_MAX, what).and_then(|()| self.charge_nodes(1))
     }
 
     pub(super) fn leave(&mut self, expr: &Expr) {
-        self.depth -= levels(expr);
+        self.depth -= depth_cost(expr);
     }
 
     /// Copies the columns of a `*`, counting them against the limit.
-    pub(super) fn columns(&mut self, all: &[Rc<ScopeColumn>]) -> Result<Vec<ScopeColumn>> {
+    pub(super) fn clone_columns(&mut self, all: &[Rc<ScopeColumn>]) -> Result<Vec<ScopeColumn>> {
         all.iter()
-            .map(|it| Ok(ScopeColumn { name: it.name.clone(), value: self.copy(&it.value)? }))
+            .map(|it| {
+                Ok(ScopeColumn { name: it.name.clone(), value: self.clone_counted(&it.value)? })
+            })
             .collect()
     }
 
     /// Clones `part`, counting its nodes against the limit.
-    pub(super) fn copy<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
+    pub(super) fn clone_counted<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
         let mut parts = 0;
         let _: ControlFlow<()> = visit_expressions(part, |expr| {
             // A long literal counts by its length, because each copy duplicates it.
             parts += if let Expr::Value(said) = expr { 1 + said.to_string().len() / 64 } else { 1 };
             ControlFlow::Continue(())
         });
-        self.count(parts).map(|()| part.clone())
+        self.charge_nodes(parts).map(|()| part.clone())
     }
 }
 
-fn tables(from: &TableWithJoins) -> usize {
+fn count_tables(from: &TableWithJoins) -> usize {
     let one = |table: &TableFactor| match table {
-        TableFactor::NestedJoin { table_with_joins, .. } => tables(table_with_joins),
+        TableFactor::NestedJoin { table_with_joins, .. } => count_tables(table_with_joins),
         _ => 1,
     };
     one(&from.relation) + from.joins.iter().map(|join| one(&join.relation)).sum::<usize>()
 }
 
-pub(super) fn select(select: &Select) -> Result<()> {
-    within(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
-    within(select.from.iter().map(tables).sum(), TABLES_MAX, "tables in one FROM")?;
+pub(super) fn check_select(select: &Select) -> Result<()> {
+    check_limit(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
+    check_limit(select.from.iter().map(count_tables).sum(), TABLES_MAX, "tables in one FROM")?;
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
     // Returns (number of keys, number of grouping sets).
     let size = |key: &Expr| match key {
@@ -112,8 +114,8 @@ pub(super) fn select(select: &Select) -> Result<()> {
         .iter()
         .map(size)
         .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
-    within(sets, GROUPING_SETS_MAX, "grouping sets")?;
-    within(
+    check_limit(sets, GROUPING_SETS_MAX, "grouping sets")?;
+    check_limit(
         keys,
         if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX },
         "keys in this kind of GROUP BY",

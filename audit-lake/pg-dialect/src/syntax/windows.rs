@@ -10,56 +10,62 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::SqlState;
 
-use super::size_limits::{TreeBudget, within};
-use super::{flow, folded};
-use crate::error::{UNDEFINED_OBJECT, fault, quoted};
+use super::size_limits::{TreeBudget, check_limit};
+use super::{fold_ident, to_control_flow};
+use crate::error::{UNDEFINED_OBJECT, pg_error, quote_value};
 
 /// The maximum number of windows in one `WINDOW` clause.
 const NAMED_MAX: usize = 64;
 
 /// Inlines the `named` windows in `part`, but not in its subqueries.
-pub(super) fn write_out(
+pub(super) fn inline_named_windows(
     named: &[NamedWindowDefinition],
     part: &mut impl VisitMut,
     sizes: &mut TreeBudget,
 ) -> Result<()> {
-    within(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
-    part.visit(&mut WindowInliner { named, sizes, subqueries: 0 }).break_value().map_or(Ok(()), Err)
+    check_limit(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
+    part.visit(&mut WindowInliner { named, budget: sizes, subquery_depth: 0 })
+        .break_value()
+        .map_or(Ok(()), Err)
 }
 
 struct WindowInliner<'w> {
     named: &'w [NamedWindowDefinition],
-    sizes: &'w mut TreeBudget,
+    budget: &'w mut TreeBudget,
     /// The current subquery nesting depth.
-    subqueries: usize,
+    subquery_depth: usize,
 }
 
 impl WindowInliner<'_> {
     /// Resolves a window name among the first `known` definitions.
-    fn find(&mut self, name: &Ident, known: usize) -> Result<WindowSpec> {
-        let found = self.named[..known].iter().position(|window| folded(&window.0) == folded(name));
+    fn resolve_window_name(&mut self, name: &Ident, known: usize) -> Result<WindowSpec> {
+        let found =
+            self.named[..known].iter().position(|window| fold_ident(&window.0) == fold_ident(name));
         let at = found.ok_or_else(|| {
-            fault(UNDEFINED_OBJECT, format!("window {} does not exist", quoted(&folded(name))))
+            pg_error(
+                UNDEFINED_OBJECT,
+                format!("window {} does not exist", quote_value(&fold_ident(name))),
+            )
         })?;
         match &self.named[at].1 {
-            NamedWindowExpr::NamedWindow(other) => self.find(other, at),
-            NamedWindowExpr::WindowSpec(own) => self.whole(own, at),
+            NamedWindowExpr::NamedWindow(other) => self.resolve_window_name(other, at),
+            NamedWindowExpr::WindowSpec(own) => self.merge_with_base_window(own, at),
         }
     }
 
-    fn whole(&mut self, own: &WindowSpec, known: usize) -> Result<WindowSpec> {
-        let mut own = self.sizes.copy(own)?;
+    fn merge_with_base_window(&mut self, own: &WindowSpec, known: usize) -> Result<WindowSpec> {
+        let mut own = self.budget.clone_counted(own)?;
         let Some(name) = own.window_name.take() else { return Ok(own) };
-        let mut base = self.find(&name, known)?;
+        let mut base = self.resolve_window_name(&name, known)?;
         if !own.partition_by.is_empty()
             || base.window_frame.is_some()
             || !own.order_by.is_empty() && !base.order_by.is_empty()
         {
             let text = format!(
                 "cannot override the clauses of window {}, or copy its frame",
-                quoted(&folded(&name))
+                quote_value(&fold_ident(&name))
             );
-            return Err(fault(SqlState("42P20"), text));
+            return Err(pg_error(SqlState("42P20"), text));
         }
         base.order_by.append(&mut own.order_by);
         Ok(WindowSpec { window_frame: own.window_frame, ..base })
@@ -70,23 +76,24 @@ impl VisitorMut for WindowInliner<'_> {
     type Break = DataFusionError;
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<Self::Break> {
-        self.subqueries += 1;
+        self.subquery_depth += 1;
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Self::Break> {
-        self.subqueries -= 1;
+        self.subquery_depth -= 1;
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        let (Expr::Function(Function { over: Some(over), .. }), 0) = (expr, self.subqueries) else {
+        let (Expr::Function(Function { over: Some(over), .. }), 0) = (expr, self.subquery_depth)
+        else {
             return ControlFlow::Continue(());
         };
         let whole = match &*over {
-            WindowType::NamedWindow(name) => self.find(name, self.named.len()),
-            WindowType::WindowSpec(own) => self.whole(own, self.named.len()),
+            WindowType::NamedWindow(name) => self.resolve_window_name(name, self.named.len()),
+            WindowType::WindowSpec(own) => self.merge_with_base_window(own, self.named.len()),
         };
-        flow(whole.map(|whole| *over = WindowType::WindowSpec(whole)))
+        to_control_flow(whole.map(|whole| *over = WindowType::WindowSpec(whole)))
     }
 }

@@ -39,7 +39,7 @@ impl ToChar {
 }
 
 /// Returns the error for unsupported input. Output that is almost right is worse than an error.
-fn refused(text: String) -> DataFusionError {
+fn unsupported_error(text: String) -> DataFusionError {
     DataFusionError::NotImplemented(text)
 }
 
@@ -64,10 +64,10 @@ impl ScalarUDFImpl for ToChar {
         let is_one = arguments.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
         let arrays = ColumnarValue::values_to_arrays(&arguments.args)?;
         let [values, patterns] = &arrays[..] else {
-            return Err(refused("to_char takes a value and a pattern".to_owned()));
+            return Err(unsupported_error("to_char takes a value and a pattern".to_owned()));
         };
         let patterns = cast(patterns, &DataType::Utf8)?;
-        let written: ArrayRef = Arc::new(write(values, as_string_array(&patterns)?)?);
+        let written: ArrayRef = Arc::new(format_column(values, as_string_array(&patterns)?)?);
         if is_one {
             return datafusion::common::ScalarValue::try_from_array(&written, 0)
                 .map(ColumnarValue::Scalar);
@@ -76,37 +76,38 @@ impl ScalarUDFImpl for ToChar {
     }
 }
 
-fn write(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
+fn format_column(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
     match values.data_type() {
         DataType::Null => Ok(StringArray::new_null(values.len())),
         DataType::Timestamp(_, zone) => {
             let micros = DataType::Timestamp(TimeUnit::Microsecond, zone.clone());
-            write_times(&cast(values, &micros)?, patterns)
+            format_times(&cast(values, &micros)?, patterns)
         }
-        DataType::Date32 | DataType::Date64 => {
-            write_times(&cast(values, &DataType::Timestamp(TimeUnit::Microsecond, None))?, patterns)
-        }
+        DataType::Date32 | DataType::Date64 => format_times(
+            &cast(values, &DataType::Timestamp(TimeUnit::Microsecond, None))?,
+            patterns,
+        ),
         numeric if numeric.is_numeric() => {
-            write_each(values, patterns, numbers::NumberPattern::read, |pattern, at| {
-                Ok(pattern.write(&array_value_to_string(values, at)?))
+            format_each(values, patterns, numbers::NumberPattern::parse, |pattern, at| {
+                Ok(pattern.format(&array_value_to_string(values, at)?))
             })
         }
-        other => Err(refused(format!(
+        other => Err(unsupported_error(format!(
             "to_char does not support type {other}; it formats only times and numbers"
         ))),
     }
 }
 
-fn write_times(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
+fn format_times(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
     let local = times::LocalTimeColumn::new(values)?;
     let micros = values.as_primitive::<TimestampMicrosecondType>();
-    write_each(values, patterns, times::DateTimePattern::read, |pattern, at| {
-        pattern.write(&local.at(micros.value(at), at)?)
+    format_each(values, patterns, times::DateTimePattern::parse, |pattern, at| {
+        pattern.format(&local.local_time_at(micros.value(at), at)?)
     })
 }
 
 /// Formats each value with its pattern. The parsed pattern is reused while it stays the same.
-fn write_each<'p, P>(
+fn format_each<'p, P>(
     values: &ArrayRef,
     patterns: &'p StringArray,
     read: impl Fn(&'p str) -> Result<P>,
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     /// Checks `to_char` against the output of PostgreSQL 15.
-    async fn check(value: &str, cases: &[(&str, &str)]) {
+    async fn assert_to_char(value: &str, cases: &[(&str, &str)]) {
         let context = SessionContext::new();
         context.register_udf(ToChar::new().into());
         for (pattern, expected) in cases {
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn times_are_written_as_postgresql_writes_them() {
+    async fn to_char_formats_times_like_postgresql() {
         let time =
             "arrow_cast('2026-03-05T07:08:09.012345Z', 'Timestamp(Microsecond, Some(\"UTC\"))')";
         let cases = [
@@ -182,24 +183,24 @@ mod tests {
             ("MIth SSth MSth DYth monthTH", "08th 09th 012th THU march    "),
             ("", ""),
         ];
-        check(time, &cases).await;
+        assert_to_char(time, &cases).await;
         let newfoundland = time.replace("UTC", "America/St_Johns");
-        check(
+        assert_to_char(
             &newfoundland,
             &[("YYYY-MM-DD HH24:MI OF TZH:TZM", "2026-03-05 03:38 -03:30 -03:30")],
         )
         .await;
-        check(
+        assert_to_char(
             "arrow_cast('2021-01-03T23:59:00', 'Timestamp(Second, None)')",
             &[("IYYY-IW-ID HH12 PM W WW D", "2020-53-7 11 PM 1 01 1")],
         )
         .await;
-        check("DATE '2026-01-01'", &[("Day DDD", "Thursday  001")]).await;
-        check("arrow_cast(NULL, 'Date32')", &[("YYYY", "")]).await;
+        assert_to_char("DATE '2026-01-01'", &[("Day DDD", "Thursday  001")]).await;
+        assert_to_char("arrow_cast(NULL, 'Date32')", &[("YYYY", "")]).await;
     }
 
     #[tokio::test]
-    async fn numbers_are_written_as_postgresql_writes_them() {
+    async fn to_char_formats_numbers_like_postgresql() {
         let cases: [(&str, [&str; 4]); 19] = [
             ("999", ["   0", " -12", " 123", " ###"]),
             ("9999", ["    0", "  -12", "  123", " ####"]),
@@ -224,13 +225,13 @@ mod tests {
         for (pattern, expected) in cases {
             for (value, expected) in ["0", "-12.345", "123.456", "1234567.891"].iter().zip(expected)
             {
-                check(value, &[(pattern, expected)]).await;
+                assert_to_char(value, &[(pattern, expected)]).await;
             }
         }
     }
 
     #[tokio::test]
-    async fn what_is_not_known_is_refused() {
+    async fn unsupported_patterns_and_types_are_refused() {
         let context = SessionContext::new();
         context.register_udf(ToChar::new().into());
         for call in ["to_char(7, '9.9EEEE')", "to_char(7, 'RN')", "to_char('x', 'YYYY')"] {

@@ -3,7 +3,7 @@
 
 use datafusion::error::Result;
 
-use super::refused;
+use super::unsupported_error;
 
 /// The position of the sign.
 #[derive(Clone, Copy, PartialEq)]
@@ -22,10 +22,10 @@ enum SignPosition {
 
 /// A parsed number pattern.
 pub(super) struct NumberPattern {
-    before: String,
-    after: String,
+    prefix: String,
+    suffix: String,
     /// True if unused digit positions are padded with spaces. `FM` turns this off.
-    fills: bool,
+    is_padded: bool,
     sign: SignPosition,
     /// `9`, `0` and `,` before the point.
     whole: Vec<char>,
@@ -42,7 +42,7 @@ struct DecimalDigits {
 
 impl DecimalDigits {
     /// Parses a formatted number and rounds it to `places` decimal places.
-    fn read(text: &str, places: usize) -> Self {
+    fn parse_rounded(text: &str, places: usize) -> Self {
         let plain = match text.parse::<f64>() {
             Ok(value) if text.contains(['e', 'E']) => format!("{value:.places$}"),
             _ => text.to_owned(),
@@ -72,19 +72,19 @@ impl DecimalDigits {
 }
 
 impl NumberPattern {
-    pub(super) fn read(text: &str) -> Result<Self> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         let mut pattern = Self {
-            before: String::new(),
-            after: String::new(),
-            fills: true,
+            prefix: String::new(),
+            suffix: String::new(),
+            is_padded: true,
             sign: SignPosition::Minus,
             whole: Vec::new(),
             fraction: None,
         };
         let mut rest = text;
         while !rest.is_empty() {
-            rest = pattern.take(rest).ok_or_else(|| {
-                refused(format!(
+            rest = pattern.parse_element(rest).ok_or_else(|| {
+                unsupported_error(format!(
                     "to_char does not support the number pattern `{text}`; use 9, 0, D, G, S, MI and FM, with literal text only before or after the number"
                 ))
             })?;
@@ -94,12 +94,12 @@ impl NumberPattern {
 
     /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
     /// not supported at this position.
-    fn take<'p>(&mut self, text: &'p str) -> Option<&'p str> {
+    fn parse_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
         let has_digits = !self.whole.is_empty() || self.fraction.is_some();
         let upper = text.get(..2).unwrap_or(text).to_uppercase();
         if upper == "FM" || upper == "MI" {
             match upper.as_str() {
-                "FM" => self.fills = false,
+                "FM" => self.is_padded = false,
                 _ => self.sign = if has_digits { SignPosition::Last } else { SignPosition::First },
             }
             return text.get(2..);
@@ -108,7 +108,9 @@ impl NumberPattern {
         let rest = text.get(next.len_utf8()..)?;
         match next {
             // No digit may follow the trailing literal text.
-            '9' | '0' | ',' | 'G' | 'g' | '.' | 'D' | 'd' if !self.after.is_empty() => return None,
+            '9' | '0' | ',' | 'G' | 'g' | '.' | 'D' | 'd' if !self.suffix.is_empty() => {
+                return None;
+            }
             '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.whole).push(next),
             ',' | 'G' | 'g' if self.fraction.is_none() => self.whole.push(','),
             '.' | 'D' | 'd' if self.fraction.is_none() => self.fraction = Some(Vec::new()),
@@ -117,29 +119,29 @@ impl NumberPattern {
             }
             '"' => {
                 let (quoted, rest) = rest.split_once('"')?;
-                let literal = if has_digits { &mut self.after } else { &mut self.before };
+                let literal = if has_digits { &mut self.suffix } else { &mut self.prefix };
                 literal.push_str(quoted);
                 return Some(rest);
             }
             letter if letter.is_ascii_alphanumeric() || letter == '\\' => return None,
-            other if has_digits => self.after.push(other),
-            other => self.before.push(other),
+            other if has_digits => self.suffix.push(other),
+            other => self.prefix.push(other),
         }
         Some(rest)
     }
 
-    pub(super) fn write(&self, number: &str) -> String {
+    pub(super) fn format(&self, number: &str) -> String {
         let places = self.fraction.as_ref().map_or(0, Vec::len);
-        let decimal = DecimalDigits::read(number, places);
+        let decimal = DecimalDigits::parse_rounded(number, places);
         let room = self.whole.iter().filter(|place| **place != ',').count();
         let mut digits = if decimal.whole.len() > room {
-            self.overflowing()
+            self.overflow_placeholder()
         } else {
-            self.digits(&decimal, room)
+            self.format_digits(&decimal, room)
         };
         let blanks = digits.len() - digits.trim_start().len();
-        let blanks = digits.drain(..blanks).filter(|_| self.fills).collect::<String>();
-        let space = if self.fills { " " } else { "" };
+        let blanks = digits.drain(..blanks).filter(|_| self.is_padded).collect::<String>();
+        let space = if self.is_padded { " " } else { "" };
         let minus = if decimal.negative { "-" } else { space };
         let always = if decimal.negative { "-" } else { "+" };
         let number = match self.sign {
@@ -149,18 +151,18 @@ impl NumberPattern {
             SignPosition::First => format!("{minus}{blanks}{digits}"),
             SignPosition::Last => format!("{blanks}{digits}{minus}"),
         };
-        format!("{}{number}{}", self.before, self.after)
+        format!("{}{number}{}", self.prefix, self.suffix)
     }
 
     /// Returns the `#` placeholder for a number that has more digits than the pattern.
-    fn overflowing(&self) -> String {
+    fn overflow_placeholder(&self) -> String {
         let place = |place: &char| if *place == ',' { ',' } else { '#' };
         let whole: String = self.whole.iter().map(place).collect();
         let fraction = self.fraction.as_ref();
         whole + &fraction.map_or(String::new(), |places| format!(".{}", "#".repeat(places.len())))
     }
 
-    fn digits(&self, decimal: &DecimalDigits, room: usize) -> String {
+    fn format_digits(&self, decimal: &DecimalDigits, room: usize) -> String {
         let mut digits = decimal.whole.chars();
         let (mut out, mut left, mut begun) = (String::new(), room, false);
         for place in &self.whole {
@@ -181,7 +183,7 @@ impl NumberPattern {
             return out;
         };
         let mut fraction = decimal.fraction.clone();
-        if !self.fills {
+        if !self.is_padded {
             while fraction.ends_with('0') && places.get(fraction.len() - 1) == Some(&'9') {
                 fraction.pop();
             }

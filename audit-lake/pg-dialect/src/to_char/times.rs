@@ -53,7 +53,7 @@ impl LocalTimeColumn {
     }
 
     /// Returns the local time of `row`, whose value is `micros` since the Unix epoch.
-    pub(super) fn at(&self, micros: i64, row: usize) -> Result<LocalDateTime> {
+    pub(super) fn local_time_at(&self, micros: i64, row: usize) -> Result<LocalDateTime> {
         let [year, month, day, hour, minute] = self.parts.each_ref().map(|part| part.value(row));
         let wrong = |error: &dyn std::fmt::Display| DataFusionError::Execution(error.to_string());
         let small = |part: i32| u8::try_from(part).map_err(|error| wrong(&error));
@@ -95,24 +95,24 @@ enum PatternPart<'p> {
 pub(super) struct DateTimePattern<'p>(Vec<PatternPart<'p>>);
 
 impl<'p> DateTimePattern<'p> {
-    pub(super) fn read(mut text: &'p str) -> Result<Self> {
+    pub(super) fn parse(mut text: &'p str) -> Result<Self> {
         let mut parts = Vec::new();
         while !text.is_empty() {
-            text = next(text, &mut parts);
+            text = parse_element(text, &mut parts);
         }
         Ok(Self(parts))
     }
 
-    pub(super) fn write(&self, local: &LocalDateTime) -> Result<String> {
+    pub(super) fn format(&self, local: &LocalDateTime) -> Result<String> {
         let mut out = String::new();
         for part in &self.0 {
             match part {
                 PatternPart::Text(text) => out.push_str(text),
                 PatternPart::Field { field, fills, ending } => {
-                    let (text, is_number) = written(*field, *fills, local)?;
+                    let (text, is_number) = format_field(*field, *fills, local)?;
                     out.push_str(&text);
                     if is_number && !ending.is_empty() {
-                        let ordinal = ordinal(&text);
+                        let ordinal = ordinal_suffix(&text);
                         let upper = ending.starts_with('T');
                         out.push_str(&if upper { ordinal.to_uppercase() } else { ordinal.into() });
                     }
@@ -124,9 +124,9 @@ impl<'p> DateTimePattern<'p> {
 }
 
 /// Parses the next element of a template into `parts`, and returns the rest.
-fn next<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
+fn parse_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
     if let Some(quoted) = text.strip_prefix('"') {
-        return quote(quoted, parts);
+        return parse_quoted_text(quoted, parts);
     }
     if let Some(rest) = text.strip_prefix("\\\"") {
         parts.push(PatternPart::Text("\""));
@@ -155,7 +155,7 @@ fn next<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
 }
 
 /// Parses quoted text, up to the closing quote or the end of the template.
-fn quote<'p>(mut text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
+fn parse_quoted_text<'p>(mut text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
     while let Some(at) = text.find(['"', '\\']) {
         parts.push(PatternPart::Text(&text[..at]));
         if text[at..].starts_with('"') {
@@ -172,7 +172,7 @@ fn quote<'p>(mut text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
 }
 
 /// Formats one field. Also returns true if it is a number.
-fn written(field: PatternField, fills: bool, local: &LocalDateTime) -> Result<(String, bool)> {
+fn format_field(field: PatternField, fills: bool, local: &LocalDateTime) -> Result<(String, bool)> {
     Ok(match field {
         PatternField::Number(width, get) if fills => (format!("{:0width$}", get(local)), true),
         PatternField::Number(_, get) => (get(local).to_string(), true),
@@ -183,7 +183,7 @@ fn written(field: PatternField, fills: bool, local: &LocalDateTime) -> Result<(S
     })
 }
 
-fn ordinal(number: &str) -> &'static str {
+fn ordinal_suffix(number: &str) -> &'static str {
     let digits = number.as_bytes();
     match digits {
         [.., b'1', _] => "th",
@@ -209,22 +209,22 @@ fn iso_day(l: &LocalDateTime) -> i64 {
 fn hour12(l: &LocalDateTime) -> i64 {
     (l.seconds / 3_600 + 11) % 12 + 1
 }
-fn month(l: &LocalDateTime) -> String {
+fn month_name(l: &LocalDateTime) -> String {
     l.date.month().to_string()
 }
-fn day(l: &LocalDateTime) -> String {
+fn weekday_name(l: &LocalDateTime) -> String {
     l.date.weekday().to_string()
 }
-fn short(name: &str) -> String {
+fn abbreviate(name: &str) -> String {
     name.chars().take(3).collect()
 }
-fn half(l: &LocalDateTime) -> &'static str {
+fn am_pm(l: &LocalDateTime) -> &'static str {
     if l.seconds < SECONDS_PER_DAY / 2 { "am" } else { "pm" }
 }
-fn dotted(half: &str) -> String {
+fn with_periods(half: &str) -> String {
     half.chars().flat_map(|letter| [letter, '.']).collect()
 }
-fn roman(l: &LocalDateTime) -> &'static str {
+fn roman_month(l: &LocalDateTime) -> &'static str {
     const MONTHS: [&str; 12] =
         ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
     MONTHS[usize::from(u8::from(l.date.month())) - 1]
@@ -233,7 +233,7 @@ fn offset_hours(l: &LocalDateTime) -> String {
     let sign = if l.offset_minutes < 0 { '-' } else { '+' };
     format!("{sign}{:02}", l.offset_minutes.abs() / 60)
 }
-fn offset(l: &LocalDateTime) -> String {
+fn format_utc_offset(l: &LocalDateTime) -> String {
     match l.offset_minutes.abs() % 60 {
         0 => offset_hours(l),
         minutes => format!("{}:{minutes:02}", offset_hours(l)),
@@ -274,14 +274,14 @@ const FIELDS: &[(&str, PatternField)] = &[
     ("ff5", Digits(5, |l| l.micros / 10)),
     ("FF6", Digits(6, |l| l.micros)),
     ("ff6", Digits(6, |l| l.micros)),
-    ("AM", Name(2, |l| half(l).to_uppercase())),
-    ("PM", Name(2, |l| half(l).to_uppercase())),
-    ("am", Name(2, |l| half(l).to_owned())),
-    ("pm", Name(2, |l| half(l).to_owned())),
-    ("A.M.", Name(4, |l| dotted(half(l)).to_uppercase())),
-    ("P.M.", Name(4, |l| dotted(half(l)).to_uppercase())),
-    ("a.m.", Name(4, |l| dotted(half(l)))),
-    ("p.m.", Name(4, |l| dotted(half(l)))),
+    ("AM", Name(2, |l| am_pm(l).to_uppercase())),
+    ("PM", Name(2, |l| am_pm(l).to_uppercase())),
+    ("am", Name(2, |l| am_pm(l).to_owned())),
+    ("pm", Name(2, |l| am_pm(l).to_owned())),
+    ("A.M.", Name(4, |l| with_periods(am_pm(l)).to_uppercase())),
+    ("P.M.", Name(4, |l| with_periods(am_pm(l)).to_uppercase())),
+    ("a.m.", Name(4, |l| with_periods(am_pm(l)))),
+    ("p.m.", Name(4, |l| with_periods(am_pm(l)))),
     ("Y,YYY", Name(5, |l| format!("{},{:03}", year(l) / 1_000, year(l) % 1_000))),
     ("y,yyy", Name(5, |l| format!("{},{:03}", year(l) / 1_000, year(l) % 1_000))),
     ("YYYY", Number(4, year)),
@@ -309,22 +309,22 @@ const FIELDS: &[(&str, PatternField)] = &[
     ("A.D.", Name(4, |_| "A.D.".to_owned())),
     ("b.c.", Name(4, |_| "a.d.".to_owned())),
     ("a.d.", Name(4, |_| "a.d.".to_owned())),
-    ("MONTH", Name(9, |l| month(l).to_uppercase())),
-    ("Month", Name(9, month)),
-    ("month", Name(9, |l| month(l).to_lowercase())),
-    ("MON", Name(3, |l| short(&month(l)).to_uppercase())),
-    ("Mon", Name(3, |l| short(&month(l)))),
-    ("mon", Name(3, |l| short(&month(l)).to_lowercase())),
+    ("MONTH", Name(9, |l| month_name(l).to_uppercase())),
+    ("Month", Name(9, month_name)),
+    ("month", Name(9, |l| month_name(l).to_lowercase())),
+    ("MON", Name(3, |l| abbreviate(&month_name(l)).to_uppercase())),
+    ("Mon", Name(3, |l| abbreviate(&month_name(l)))),
+    ("mon", Name(3, |l| abbreviate(&month_name(l)).to_lowercase())),
     ("MM", Number(2, |l| i64::from(u8::from(l.date.month())))),
     ("mm", Number(2, |l| i64::from(u8::from(l.date.month())))),
-    ("RM", Name(4, |l| roman(l).to_owned())),
-    ("rm", Name(4, |l| roman(l).to_lowercase())),
-    ("DAY", Name(9, |l| day(l).to_uppercase())),
-    ("Day", Name(9, day)),
-    ("day", Name(9, |l| day(l).to_lowercase())),
-    ("DY", Name(3, |l| short(&day(l)).to_uppercase())),
-    ("Dy", Name(3, |l| short(&day(l)))),
-    ("dy", Name(3, |l| short(&day(l)).to_lowercase())),
+    ("RM", Name(4, |l| roman_month(l).to_owned())),
+    ("rm", Name(4, |l| roman_month(l).to_lowercase())),
+    ("DAY", Name(9, |l| weekday_name(l).to_uppercase())),
+    ("Day", Name(9, weekday_name)),
+    ("day", Name(9, |l| weekday_name(l).to_lowercase())),
+    ("DY", Name(3, |l| abbreviate(&weekday_name(l)).to_uppercase())),
+    ("Dy", Name(3, |l| abbreviate(&weekday_name(l)))),
+    ("dy", Name(3, |l| abbreviate(&weekday_name(l)).to_lowercase())),
     ("DDD", Number(3, |l| i64::from(l.date.ordinal()))),
     ("ddd", Number(3, |l| i64::from(l.date.ordinal()))),
     ("IDDD", Number(3, |l| (iso_week(l) - 1) * 7 + iso_day(l))),
@@ -353,6 +353,6 @@ const FIELDS: &[(&str, PatternField)] = &[
     ("tzh", Name(3, offset_hours)),
     ("TZM", Digits(2, |l| l.offset_minutes.abs() % 60)),
     ("tzm", Digits(2, |l| l.offset_minutes.abs() % 60)),
-    ("OF", Name(3, offset)),
-    ("of", Name(3, offset)),
+    ("OF", Name(3, format_utc_offset)),
+    ("of", Name(3, format_utc_offset)),
 ];

@@ -10,7 +10,7 @@ use datafusion::logical_expr::{
 
 use super::ExprContext;
 use super::conditions::may_fail;
-use crate::error::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault, unsupported};
+use crate::error::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, pg_error, unsupported};
 use crate::functions::GROWING;
 use crate::values::PgType;
 
@@ -78,7 +78,7 @@ pub(crate) fn is_aggregate(name: &str) -> bool {
 /// `OVER` clauses define them.
 #[derive(Clone)]
 struct AggregateInput<'t> {
-    place: ExprContext<'t>,
+    context: ExprContext<'t>,
     is_distinct: bool,
     filter: Option<Expr>,
     order: Vec<SortExpr>,
@@ -86,7 +86,7 @@ struct AggregateInput<'t> {
 }
 
 impl ExprContext<'_> {
-    pub(super) fn aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
+    pub(super) fn resolve_aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
         let (arguments, is_distinct, filter, order, mut window) = match carrier {
             Expr::AggregateFunction(AggregateFunction { params, .. }) => {
                 (params.args, params.distinct, params.filter, params.order_by, None)
@@ -98,7 +98,7 @@ impl ExprContext<'_> {
                 Vec::new(),
                 Some(call.params),
             ),
-            _ => return Err(self.undefined(name, &[])),
+            _ => return Err(self.no_such_function(name, &[])),
         };
         let read =
             || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
@@ -119,52 +119,64 @@ impl ExprContext<'_> {
                 && (is_near(&frame.start_bound) || is_near(&frame.end_bound))
         });
         for key in window.iter_mut().flat_map(|window| &mut window.order_by) {
-            key.expr = self.rank(std::mem::take(&mut key.expr))?;
+            key.expr = self.sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
             if has_range {
                 // A day in a frame offset is a day in the session's time zone.
-                key.expr = self.in_zone(std::mem::take(&mut key.expr))?;
+                key.expr = self.to_session_zone(std::mem::take(&mut key.expr))?;
             }
         }
-        let filter = filter.map(|filter| self.truth(*filter)).transpose()?;
+        let filter = filter.map(|filter| self.coerce_to_bool(*filter)).transpose()?;
         let typed = |argument| {
-            let argument = self.argument(argument);
-            if self.kind(&argument)? == PgType::Unknown
+            let argument = self.narrow_int_literal(argument);
+            if self.type_of(&argument)? == PgType::Unknown
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {
-                self.convert(argument, &PgType::Text)
+                self.coerce(argument, &PgType::Text)
             } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
                 // DataFusion would also evaluate the argument for rows that the filter excludes.
-                self.case(vec![self.typing.again(filter)?, argument, Expr::default()], false)
+                self.build_case(
+                    vec![self.typing.clone_expr(filter)?, argument, Expr::default()],
+                    false,
+                )
             } else {
                 Ok(argument)
             }
         };
         let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
-        let rows = AggregateInput { place: self, is_distinct, filter, order, window };
+        let rows = AggregateInput { context: self, is_distinct, filter, order, window };
         match (OF_WINDOWS.contains(&name), &rows.window) {
-            (true, None) => Err(fault(
+            (true, None) => Err(pg_error(
                 WRONG_STATEMENT,
                 format!("window function {name} requires an OVER clause"),
             )),
-            (true, _) => rows.of_window(name, arguments),
-            _ => rows.of_group(name, arguments),
+            (true, _) => rows.build_window_call(name, arguments),
+            _ => rows.build_aggregate(name, arguments),
         }
     }
 }
 
 impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
-    fn engine(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
-        let typing = self.place.typing;
+    fn native_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+        let typing = self.context.typing;
         let (engine, filter) = (
             &typing.engine,
-            self.filter.as_ref().map(|filter| typing.again(filter).map(Box::new)).transpose()?,
+            self.filter
+                .as_ref()
+                .map(|filter| typing.clone_expr(filter).map(Box::new))
+                .transpose()?,
         );
         let args =
-            arguments.iter().map(|argument| typing.again(argument)).collect::<Result<_>>()?;
+            arguments.iter().map(|argument| typing.clone_expr(argument)).collect::<Result<_>>()?;
         let Some(window) = &self.window else {
-            let by = if self.is_distinct { ExprContext::key } else { ExprContext::rank };
-            let key = |key: &SortExpr| Ok(key.with_expr(by(self.place, typing.again(&key.expr)?)?));
+            let by = if self.is_distinct {
+                ExprContext::sort_key
+            } else {
+                ExprContext::sort_key_with_jsonb
+            };
+            let key = |key: &SortExpr| {
+                Ok(key.with_expr(by(self.context, typing.clone_expr(&key.expr)?)?))
+            };
             let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
             let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
             return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
@@ -186,45 +198,46 @@ impl AggregateInput<'_> {
         })))
     }
 
-    fn of_window(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let place = self.place;
+    fn build_window_call(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let place = self.context;
         let count = |count: &Expr| match place
-            .constant(&place.convert(count.clone(), &PgType::Int4)?)?
+            .constant_value(&place.coerce(count.clone(), &PgType::Int4)?)?
         {
             Some(count) if !count.is_null() && (count.int() > 0 || name.starts_with('l')) => {
                 Ok(lit(count.int()))
             }
-            Some(count) if !count.is_null() => {
-                Err(fault(INVALID_VALUE, format!("argument of {name} must be greater than zero")))
-            }
+            Some(count) if !count.is_null() => Err(pg_error(
+                INVALID_VALUE,
+                format!("argument of {name} must be greater than zero"),
+            )),
             _ => Err(unsupported(format!("{name} with a non-constant count"))),
         };
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
-                Ok(cast(self.engine(name, &[])?, PgType::Int8.arrow()))
+                Ok(cast(self.native_call(name, &[])?, PgType::Int8.to_arrow()))
             }
             ("percent_rank" | "cume_dist", []) | ("lag" | "lead", [_]) => {
-                self.engine(name, &arguments)
+                self.native_call(name, &arguments)
             }
             ("ntile", [parts]) => {
-                Ok(cast(self.engine(name, &[count(parts)?])?, PgType::Int4.arrow()))
+                Ok(cast(self.native_call(name, &[count(parts)?])?, PgType::Int4.to_arrow()))
             }
             ("lag" | "lead" | "nth_value", [value, rows]) => {
-                self.engine(name, &[value.clone(), count(rows)?])
+                self.native_call(name, &[value.clone(), count(rows)?])
             }
             ("lag" | "lead", [value, rows, otherwise]) => {
                 // DataFusion accepts only a constant as the default value.
-                let is_there = self.engine(name, &[lit(true), count(rows)?])?;
-                place.case(
+                let is_there = self.native_call(name, &[lit(true), count(rows)?])?;
+                place.build_case(
                     vec![
                         is_there,
-                        self.engine(name, &[value.clone(), count(rows)?])?,
+                        self.native_call(name, &[value.clone(), count(rows)?])?,
                         otherwise.clone(),
                     ],
                     false,
                 )
             }
-            _ => Err(place.undefined(name, &arguments)),
+            _ => Err(place.no_such_function(name, &arguments)),
         }
     }
 
@@ -240,70 +253,74 @@ impl AggregateInput<'_> {
 
     /// Builds a call to a collecting aggregate. With `DISTINCT` the values are sorted, because
     /// PostgreSQL removes duplicates by sorting.
-    fn gathered(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+    fn collecting_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let order = arguments
             .first()
             .filter(|_| self.is_distinct && self.order.is_empty())
             .map(|value| vec![value.clone().sort(true, false)]);
         Self { order: order.unwrap_or_else(|| self.order.clone()), ..self.clone() }
-            .engine(name, arguments)
+            .native_call(name, arguments)
     }
 
-    fn of_group(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let (place, kinds) = (self.place, self.place.kinds(&arguments)?);
+    fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let (place, kinds) = (self.context, self.context.types_of(&arguments)?);
         let floats = || {
             arguments
                 .iter()
-                .map(|number| place.convert(number.clone(), &PgType::Float8))
+                .map(|number| place.coerce(number.clone(), &PgType::Float8))
                 .collect::<Result<Vec<_>>>()
         };
         let are_numbers = kinds.iter().all(PgType::is_number);
         match (name, &arguments[..], &kinds[..]) {
-            ("count", [], _) => self.engine(name, &[lit(1_i64)]),
+            ("count", [], _) => self.native_call(name, &[lit(1_i64)]),
             ("count" | "first_value" | "last_value", [_], _) | ("grouping", [_, ..], _) => {
-                self.engine(name, &arguments)
+                self.native_call(name, &arguments)
             }
             ("sum", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
-                self.sum(value, kind)
+                self.build_sum(value, kind)
             }
-            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.engine(name, &floats()?),
+            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.native_call(name, &floats()?),
             ("avg", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
-                let sum = self.sum(value, kind)?;
-                let sum = if are_numbers { place.convert(sum, &PgType::NUMERIC)? } else { sum };
-                place.call("/", vec![sum, self.engine("count", &arguments)?])
+                let sum = self.build_sum(value, kind)?;
+                let sum = if are_numbers { place.coerce(sum, &PgType::NUMERIC)? } else { sum };
+                place.resolve_call("/", vec![sum, self.native_call("count", &arguments)?])
             }
             ("min" | "max", [value], [PgType::Interval]) if self.window.is_none() => {
                 Self { is_distinct: false, ..self.sorted_by(value, name == "min") }
-                    .engine("first_value", &arguments)
+                    .native_call("first_value", &arguments)
             }
             ("min" | "max", _, [PgType::Interval]) => {
-                let span = self.engine(name, &[place.key(arguments[0].clone())?])?;
-                place.call("interval of", vec![span])
+                let span = self.native_call(name, &[place.sort_key(arguments[0].clone())?])?;
+                place.resolve_call("interval of", vec![span])
             }
             ("min" | "max", _, [kind])
                 if !matches!(kind, PgType::Json | PgType::Jsonb | PgType::Record) =>
             {
-                self.engine(name, &arguments)
+                self.native_call(name, &arguments)
             }
             // DataFusion's versions cannot retract rows that leave the frame.
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) if self.window.is_some() => {
-                self.engine(if name == "bool_or" { "max" } else { "min" }, &arguments)
+                self.native_call(if name == "bool_or" { "max" } else { "min" }, &arguments)
             }
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
-                self.engine(&name.replace("every", "bool_and"), &arguments)
+                self.native_call(&name.replace("every", "bool_and"), &arguments)
             }
             ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
-                self.engine(name, &arguments)
+                self.native_call(name, &arguments)
             }
-            _ if name.ends_with("_agg") => self.of_all(name, &arguments, &kinds),
+            _ if name.ends_with("_agg") => self.build_collecting_agg(name, &arguments, &kinds),
             (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
-                let answer = self.engine(name, &floats()?)?;
-                Ok(if name == "regr_count" { cast(answer, PgType::Int8.arrow()) } else { answer })
+                let answer = self.native_call(name, &floats()?)?;
+                Ok(if name == "regr_count" {
+                    cast(answer, PgType::Int8.to_arrow())
+                } else {
+                    answer
+                })
             }
             (_, [_], [kind]) if SPREADS.contains(&name) && are_numbers => {
-                let answer = self.engine(&name.replace("variance", "var_samp"), &floats()?)?;
+                let answer = self.native_call(&name.replace("variance", "var_samp"), &floats()?)?;
                 if kind.widens_to(&PgType::NUMERIC) {
-                    place.convert(answer, &PgType::NUMERIC)
+                    place.coerce(answer, &PgType::NUMERIC)
                 } else {
                     Ok(answer)
                 }
@@ -311,70 +328,82 @@ impl AggregateInput<'_> {
             ("mode", [], _) | ("percentile_cont" | "percentile_disc", [_], _)
                 if self.window.is_none() =>
             {
-                self.of_ordered(name, arguments)
+                self.build_ordered_set_agg(name, arguments)
             }
-            _ => Err(place.undefined(name, &arguments)),
+            _ => Err(place.no_such_function(name, &arguments)),
         }
     }
 
     /// Builds the aggregates that collect every value, such as `array_agg`.
-    fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[PgType]) -> Result<Expr> {
-        let place = self.place;
+    fn build_collecting_agg(
+        &self,
+        name: &str,
+        arguments: &[Expr],
+        kinds: &[PgType],
+    ) -> Result<Expr> {
+        let place = self.context;
         match (name, arguments, kinds) {
             ("array_agg", _, [PgType::List(_)]) => Err(unsupported("arrays of several dimensions")),
-            ("array_agg", [_], _) => self.gathered(name, arguments),
+            ("array_agg", [_], _) => self.collecting_call(name, arguments),
             ("string_agg", [value, between], _)
                 if kinds.iter().all(|kind| kind.widens_to(&PgType::Text)) =>
             {
-                let between = place.convert(between.clone(), &PgType::Text)?;
+                let between = place.coerce(between.clone(), &PgType::Text)?;
                 let between = place
-                    .constant(&between)?
+                    .constant_value(&between)?
                     .ok_or_else(|| unsupported("string_agg with a non-constant delimiter"))?;
                 let value = if kinds[0] == PgType::Unknown {
-                    place.convert(value.clone(), &PgType::Text)?
+                    place.coerce(value.clone(), &PgType::Text)?
                 } else {
                     value.clone()
                 };
-                self.gathered(name, &[value, lit(between.text())])
+                self.collecting_call(name, &[value, lit(between.text())])
             }
             ("json_agg" | "jsonb_agg", [_], _)
             | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
                 let lists = arguments
                     .iter()
-                    .map(|value| self.gathered("array_agg", std::slice::from_ref(value)));
-                place.function(&format!("{name} of"), lists.collect::<Result<_>>()?)
+                    .map(|value| self.collecting_call("array_agg", std::slice::from_ref(value)));
+                place.call_function(&format!("{name} of"), lists.collect::<Result<_>>()?)
             }
-            _ => Err(place.undefined(name, arguments)),
+            _ => Err(place.no_such_function(name, arguments)),
         }
     }
 
-    fn sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
-        let place = self.place;
+    fn build_sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
+        let place = self.context;
         match kind {
             // DataFusion's sum would wrap around on overflow.
             PgType::Numeric(_) => {
-                let sums = [value.clone(), place.convert(value.clone(), &PgType::Float8)?];
-                place.function(
+                let sums = [value.clone(), place.coerce(value.clone(), &PgType::Float8)?];
+                place.call_function(
                     "sum of",
-                    sums.map(|value| self.engine("sum", &[value]))
+                    sums.map(|value| self.native_call("sum", &[value]))
                         .into_iter()
                         .collect::<Result<_>>()?,
                 )
             }
             PgType::Int2 | PgType::Int4 | PgType::Float8 => {
-                self.engine("sum", std::slice::from_ref(value))
+                self.native_call("sum", std::slice::from_ref(value))
             }
-            PgType::Int8 => self.engine("sum", &[cast(value.clone(), PgType::Numeric(0).arrow())]),
-            PgType::Float4 => place.convert(self.engine("sum", std::slice::from_ref(value))?, kind),
+            PgType::Int8 => {
+                self.native_call("sum", &[cast(value.clone(), PgType::Numeric(0).to_arrow())])
+            }
+            PgType::Float4 => {
+                place.coerce(self.native_call("sum", std::slice::from_ref(value))?, kind)
+            }
             _ if self.is_distinct => Err(unsupported("DISTINCT in a sum of intervals")),
             _ => {
                 let part = |name: &str| {
-                    place.convert(
-                        self.engine("sum", &[place.function(name, vec![value.clone()])?])?,
+                    place.coerce(
+                        self.native_call(
+                            "sum",
+                            &[place.call_function(name, vec![value.clone()])?],
+                        )?,
                         &PgType::Int8,
                     )
                 };
-                place.function(
+                place.call_function(
                     "interval of",
                     ["months of", "days of", "microseconds of"]
                         .into_iter()
@@ -386,10 +415,13 @@ impl AggregateInput<'_> {
     }
 
     /// Builds an array with one percentile for each element of an array of fractions.
-    fn of_fractions(&self, name: &str, fraction: Expr) -> Result<Expr> {
-        let place = self.place;
-        let fractions = place.convert(fraction, &PgType::Float8.list())?;
-        let fractions = match (place.constant(&fractions)?, super::coercion::own_call(&fractions)) {
+    fn build_percentile_array(&self, name: &str, fraction: Expr) -> Result<Expr> {
+        let place = self.context;
+        let fractions = place.coerce(fraction, &PgType::Float8.array_type())?;
+        let fractions = match (
+            place.constant_value(&fractions)?,
+            super::coercion::as_dispatch_call(&fractions),
+        ) {
             (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
             (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
                 array.args[1..].to_vec()
@@ -398,77 +430,83 @@ impl AggregateInput<'_> {
                 return Err(unsupported(format!("{name} with non-constant fractions")));
             }
         };
-        place.call(
+        place.resolve_call(
             "array",
             fractions
                 .into_iter()
-                .map(|fraction| self.of_ordered(name, vec![fraction]))
+                .map(|fraction| self.build_ordered_set_agg(name, vec![fraction]))
                 .collect::<Result<_>>()?,
         )
     }
 
     /// Builds an ordered-set aggregate (`WITHIN GROUP`).
-    fn of_ordered(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let (place, [key]) = (self.place, &self.order[..]) else {
-            return Err(self.place.undefined(name, &arguments));
+    fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let (place, [key]) = (self.context, &self.order[..]) else {
+            return Err(self.context.no_such_function(name, &arguments));
         };
-        let (kind, value) = (place.kind(&key.expr)?, place.key(key.expr.clone())?);
+        let (kind, value) = (place.type_of(&key.expr)?, place.sort_key(key.expr.clone())?);
         let known = Self { order: Vec::new(), ..self.sorted_by(&value, true) };
         let all = || {
-            place.engine(
+            place.native_call(
                 "array_sort",
                 vec![
-                    known.engine("array_agg", std::slice::from_ref(&value))?,
+                    known.native_call("array_agg", std::slice::from_ref(&value))?,
                     lit(if key.asc { "ASC" } else { "DESC" }),
                 ],
             )
         };
         let back = |answer| {
             if kind == PgType::Interval {
-                place.function("interval of", vec![answer])
+                place.call_function("interval of", vec![answer])
             } else {
                 Ok(answer)
             }
         };
         let Some(fraction) = arguments.pop() else {
-            return back(place.function("mode of", vec![all()?])?);
+            return back(place.call_function("mode of", vec![all()?])?);
         };
-        if place.kind(&fraction)?.item().is_some() {
-            return self.of_fractions(name, fraction);
+        if place.type_of(&fraction)?.element_type().is_some() {
+            return self.build_percentile_array(name, fraction);
         }
-        let fraction = place.constant(&place.convert(fraction, &PgType::Float8)?)?;
+        let fraction = place.constant_value(&place.coerce(fraction, &PgType::Float8)?)?;
         let fraction =
             fraction.ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
         if !(0.0..=1.0).contains(&fraction.float()) {
-            return Err(fault(
+            return Err(pg_error(
                 OUT_OF_RANGE,
                 format!("percentile value {} is not between 0 and 1", fraction.float()),
             ));
         }
         let (count, part) = (
-            cast(known.engine("count", std::slice::from_ref(&value))?, PgType::Float8.arrow()),
+            cast(
+                known.native_call("count", std::slice::from_ref(&value))?,
+                PgType::Float8.to_arrow(),
+            ),
             lit(fraction.float()),
         );
-        let at =
-            |at: Expr| place.engine("array_element", vec![all()?, cast(at, PgType::Int8.arrow())]);
+        let at = |at: Expr| {
+            place.native_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
+        };
         let answer = if name == "percentile_disc" {
-            at(place
-                .engine("greatest", vec![place.engine("ceil", vec![count * part])?, lit(1.0)])?)?
+            at(place.native_call(
+                "greatest",
+                vec![place.native_call("ceil", vec![count * part])?, lit(1.0)],
+            )?)?
         } else if kind.is_number() || kind == PgType::Interval {
             // DataFusion's own function interpolates to only six digits.
             let between = part * (count - lit(1.0));
             let (below, above) = (
-                place.engine("floor", vec![between.clone()])?,
-                place.engine("ceil", vec![between.clone()])?,
+                place.native_call("floor", vec![between.clone()])?,
+                place.native_call("ceil", vec![between.clone()])?,
             );
             let [low, high] = [below.clone(), above]
-                .map(|place_from_0| place.convert(at(place_from_0 + lit(1.0))?, &PgType::Float8));
+                .map(|place_from_0| place.coerce(at(place_from_0 + lit(1.0))?, &PgType::Float8));
             let low = low?;
             low.clone() + (between - below) * (high? - low)
         } else {
-            return Err(place.undefined(name, std::slice::from_ref(&key.expr)));
+            return Err(place.no_such_function(name, std::slice::from_ref(&key.expr)));
         };
         let answer = back(answer)?;
-        place.case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
+        place.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
     }
 }

@@ -7,7 +7,9 @@ use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
 use writ_model::sqlstate::SqlState;
 
 use super::ExprContext;
-use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, fault, quoted, unsupported};
+use crate::error::{
+    INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, pg_error, quote_value, unsupported,
+};
 use crate::functions;
 use crate::functions::CallDescriptor;
 use crate::values::decimal::DIGITS_MAX;
@@ -28,13 +30,13 @@ pub(crate) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
     )
 }
 
-/// Returns the common type of `all`, or `text` if all of them are unknown.
-pub(super) fn common(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
+/// Returns the common type of `all`, or `constant_text` if all of them are unknown.
+pub(super) fn common_type(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
     let wider = |one: PgType, other: PgType| match (one.widens_to(&other), other.widens_to(&one)) {
         (true, true) if one.scale() >= other.scale() && one != PgType::Unknown => Ok(one),
         (true, _) => Ok(other),
         (_, true) => Ok(one),
-        _ => Err(fault(
+        _ => Err(pg_error(
             WRONG_TYPE,
             format!("types {one} and {other} cannot be matched; write a cast"),
         )),
@@ -45,15 +47,15 @@ pub(super) fn common(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
 
 /// Returns the common type of an operator's operands. PostgreSQL combines `real` with other numeric
 /// types only as `double precision`.
-pub(super) fn of_operands(all: &[PgType]) -> Result<PgType> {
-    let kind = common(all.iter().cloned())?;
+pub(super) fn common_operand_type(all: &[PgType]) -> Result<PgType> {
+    let kind = common_type(all.iter().cloned())?;
     let is_mixed = all.iter().any(|it| ![PgType::Float4, PgType::Unknown].contains(it));
     Ok(if kind == PgType::Float4 && is_mixed { PgType::Float8 } else { kind })
 }
 
 /// If `expr` calls a function from the [`functions`] tables, returns its descriptor argument and
 /// its other arguments.
-pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
+pub(super) fn as_dispatch_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     let (said, arguments) = args
         .split_first()
@@ -63,19 +65,19 @@ pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
 
 /// Returns the descriptor of a call, which starts with the function's name and argument types.
 /// Empty for other expressions.
-pub(super) fn name_of_call(expr: &Expr) -> &str {
-    own_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
+pub(super) fn call_descriptor(expr: &Expr) -> &str {
+    as_dispatch_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
 }
 
-/// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
+/// Builds a typed constant. `constant_text` and `bigint` are wrapped in a cast, to distinguish them from an
 /// untyped literal and from an `integer`.
-pub(super) fn literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
+pub(super) fn typed_literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
     let decimals =
         value.items().iter().chain([value]).map(|number| number.numeric().scale).max().unwrap_or(0);
     let kind = match kind {
         PgType::Numeric(_) => PgType::Numeric(decimals),
         PgType::List(item) if matches!(**item, PgType::Numeric(_)) => {
-            PgType::Numeric(decimals).list()
+            PgType::Numeric(decimals).array_type()
         }
         other => other.clone(),
     };
@@ -83,29 +85,31 @@ pub(super) fn literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
     column.push(value)?;
     let literal = lit(ScalarValue::try_from_array(&column.finish()?, 0)?);
     Ok(if matches!(kind, PgType::Text | PgType::Int8) {
-        cast(literal, kind.arrow())
+        cast(literal, kind.to_arrow())
     } else {
         literal
     })
 }
 
 impl ExprContext<'_> {
-    pub(crate) fn kind(self, expr: &Expr) -> Result<PgType> {
+    pub(crate) fn type_of(self, expr: &Expr) -> Result<PgType> {
         // DataFusion would traverse the whole expression on every call.
         Ok(match expr {
             Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => PgType::Unknown,
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
                 PgType::Bool
             }
-            _ => match own_call(expr).and_then(|(said, _)| CallDescriptor::gives(said)) {
+            _ => match as_dispatch_call(expr)
+                .and_then(|(said, _)| CallDescriptor::decode_return_type(said))
+            {
                 Some(kind) => kind,
-                None => PgType::of(&expr.get_type(self.schema)?),
+                None => PgType::from_arrow(&expr.get_type(self.schema)?),
             },
         })
     }
 
     /// Returns the value of `expr`, or `None` if it is not a constant.
-    pub(super) fn constant(self, expr: &Expr) -> Result<Option<PgValue<'static>>> {
+    pub(super) fn constant_value(self, expr: &Expr) -> Result<Option<PgValue<'static>>> {
         let value = match expr {
             Expr::Cast(cast) => {
                 cast.expr.as_literal().filter(|value| value.data_type() == *cast.field.data_type())
@@ -113,14 +117,16 @@ impl ExprContext<'_> {
             other => other.as_literal(),
         };
         value
-            .filter(|value| PgType::of(&value.data_type()) != PgType::Record)
-            .map(|value| Ok(ValueReader::of(&value.to_array()?, self.zone())?.get(0)?.owned()))
+            .filter(|value| PgType::from_arrow(&value.data_type()) != PgType::Record)
+            .map(|value| {
+                Ok(ValueReader::from_array(&value.to_array()?, self.zone())?.get(0)?.into_owned())
+            })
             .transpose()
     }
 
     /// Returns the value of `expr` if it is a string constant.
-    pub(super) fn text(self, expr: &Expr) -> Result<Option<String>> {
-        Ok(if let Some(PgValue::Text(text)) = self.constant(expr)? {
+    pub(super) fn constant_text(self, expr: &Expr) -> Result<Option<String>> {
+        Ok(if let Some(PgValue::Text(text)) = self.constant_value(expr)? {
             Some(text.into_owned())
         } else {
             None
@@ -129,102 +135,101 @@ impl ExprContext<'_> {
 
     /// Converts `x::regclass` and similar values to their names. They are OIDs except when
     /// displayed or cast to text.
-    pub(super) fn named(self, expr: Expr) -> Result<Expr> {
-        match own_call(&expr).filter(|_| name_of_call(&expr).starts_with("number as(")) {
-            Some((_, [kind, ..])) => self.function("name as", vec![kind.clone(), expr]),
+    pub(super) fn oid_alias_to_name(self, expr: Expr) -> Result<Expr> {
+        match as_dispatch_call(&expr).filter(|_| call_descriptor(&expr).starts_with("number as(")) {
+            Some((_, [kind, ..])) => self.call_function("name as", vec![kind.clone(), expr]),
             _ => Ok(expr),
         }
     }
 
     /// Converts `expr` to the type `to`. Fails if there is no such cast. A `numeric` keeps its
     /// scale.
-    pub(crate) fn convert(self, expr: Expr, to: &PgType) -> Result<Expr> {
-        let expr = if *to == PgType::Text { self.named(expr)? } else { expr };
-        let from = self.kind(&expr)?;
+    pub(crate) fn coerce(self, expr: Expr, to: &PgType) -> Result<Expr> {
+        let expr = if *to == PgType::Text { self.oid_alias_to_name(expr)? } else { expr };
+        let from = self.type_of(&expr)?;
         if let Expr::Placeholder(parameter) = &expr {
-            self.expect(&parameter.id, to)?;
-            return literal(&PgValue::Null, to);
+            self.infer_parameter_type(&parameter.id, to)?;
+            return typed_literal(&PgValue::Null, to);
         }
-        if from.is_like(to) {
+        if from.eq_ignoring_scale(to) {
             return Ok(expr);
         }
         if !casts::exists(&from, to) {
-            return Err(fault(SqlState("42846"), format!("cannot cast type {from} to {to}")));
+            return Err(pg_error(SqlState("42846"), format!("cannot cast type {from} to {to}")));
         }
-        if let Some(value) = self.constant(&expr)? {
-            return literal(
-                &casts::cast(&value, &from, to, self.zone(), Some(self.typing.scene.began.0))?,
+        if let Some(value) = self.constant_value(&expr)? {
+            return typed_literal(
+                &casts::cast(&value, &from, to, self.zone(), Some(self.typing.statement.began.0))?,
                 to,
             );
         }
-        let whole = |kind: &PgType| kind.item().unwrap_or(kind).is_integer();
+        let whole = |kind: &PgType| kind.element_type().unwrap_or(kind).is_integer();
         let to = match to {
             PgType::Numeric(_) if whole(&from) => PgType::Numeric(0),
             PgType::Numeric(_) => PgType::NUMERIC,
             PgType::List(item) if matches!(**item, PgType::Numeric(_)) => {
-                if whole(&from) { PgType::Numeric(0) } else { PgType::NUMERIC }.list()
+                if whole(&from) { PgType::Numeric(0) } else { PgType::NUMERIC }.array_type()
             }
             other => other.clone(),
         };
         if from == PgType::Unknown {
-            return Ok(cast(expr, to.arrow()));
+            return Ok(cast(expr, to.to_arrow()));
         }
         let has_length = |kind: &PgType| {
             matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_))
         };
         let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
-        let function =
-            functions::resolve(name, &[from]).ok_or_else(|| self.undefined(name, &[]))?;
-        Ok(self.own(function, to, vec![expr]))
+        let function = functions::resolve_overload(name, &[from])
+            .ok_or_else(|| self.no_such_function(name, &[]))?;
+        Ok(self.dispatch_call(function, to, vec![expr]))
     }
 
     /// Converts all expressions to one type and scale. Integers are widened with DataFusion's own
     /// cast, which its optimizer can remove from a column again.
-    pub(super) fn unify(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
-        let kinds = self.kinds(&all)?;
-        let to = common(kinds.iter().cloned())?;
+    pub(super) fn unify_types(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kinds = self.types_of(&all)?;
+        let to = common_type(kinds.iter().cloned())?;
         let converted = |(expr, kind): (Expr, &PgType)| match kind.is_integer()
             && (to.is_integer() || matches!(to, PgType::Numeric(_)))
             && *kind != to
         {
-            true if self.constant(&expr)?.is_none() => Ok(cast(
+            true if self.constant_value(&expr)?.is_none() => Ok(cast(
                 expr,
-                if to.is_integer() { to.arrow() } else { PgType::Numeric(0).arrow() },
+                if to.is_integer() { to.to_arrow() } else { PgType::Numeric(0).to_arrow() },
             )),
-            _ => self.convert(expr, &to),
+            _ => self.coerce(expr, &to),
         };
         let all = all.into_iter().zip(&kinds).map(converted).collect::<Result<Vec<_>>>()?;
-        let kinds = self.kinds(&all)?;
-        let to = common(kinds.iter().cloned())?;
+        let kinds = self.types_of(&all)?;
+        let to = common_type(kinds.iter().cloned())?;
         Ok(all
             .into_iter()
             .zip(kinds)
-            .map(|(expr, kind)| if kind == to { expr } else { cast(expr, to.arrow()) })
+            .map(|(expr, kind)| if kind == to { expr } else { cast(expr, to.to_arrow()) })
             .collect())
     }
 
-    /// Converts an operator's operands to the type that [`of_operands`] chooses, if one of them is
+    /// Converts an operator's operands to the type that [`common_operand_type`] chooses, if one of them is
     /// `real`. Untyped literals first take the type of the first operand.
-    pub(super) fn operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
-        let kinds = self.kinds(&all)?;
-        if !kinds.contains(&PgType::Float4) || of_operands(&kinds).ok() != Some(PgType::Float8) {
+    pub(super) fn coerce_real_operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kinds = self.types_of(&all)?;
+        if !kinds.contains(&PgType::Float4)
+            || common_operand_type(&kinds).ok() != Some(PgType::Float8)
+        {
             return Ok(all);
         }
         let wide = |(expr, kind): (Expr, &PgType)| {
             let is_open = *kind == PgType::Unknown && kinds[0] == PgType::Float4;
-            self.convert(
-                if is_open { self.convert(expr, &kinds[0])? } else { expr },
-                &PgType::Float8,
-            )
+            self.coerce(if is_open { self.coerce(expr, &kinds[0])? } else { expr }, &PgType::Float8)
         };
         all.into_iter().zip(&kinds).map(wide).collect()
     }
 
     /// Converts `expr` to `boolean`, for use as a condition.
-    pub(super) fn truth(self, expr: Expr) -> Result<Expr> {
-        match self.kind(&expr)? {
-            PgType::Bool | PgType::Unknown => self.convert(expr, &PgType::Bool),
-            other => Err(fault(
+    pub(super) fn coerce_to_bool(self, expr: Expr) -> Result<Expr> {
+        match self.type_of(&expr)? {
+            PgType::Bool | PgType::Unknown => self.coerce(expr, &PgType::Bool),
+            other => Err(pg_error(
                 WRONG_TYPE,
                 format!("a condition must be type boolean, not type {other}"),
             )),
@@ -232,7 +237,7 @@ impl ExprContext<'_> {
     }
 
     /// Builds an explicit cast to the type name `said`, including its modifiers.
-    pub(super) fn cast(self, expr: Expr, said: &str) -> Result<Expr> {
+    pub(super) fn explicit_cast(self, expr: Expr, said: &str) -> Result<Expr> {
         let (name, modifiers) = type_and_modifiers(said);
         let name = match (name.as_str(), &modifiers[..]) {
             ("float", [1..=24]) => "float4",
@@ -240,49 +245,51 @@ impl ExprContext<'_> {
             (name, _) => name,
         };
         let unknown =
-            || format!("type {} does not exist, or the lake does not have it", quoted(said));
-        let to = PgType::named(name)
+            || format!("type {} does not exist, or the lake does not have it", quote_value(said));
+        let to = PgType::from_name(name)
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
-            .ok_or_else(|| fault(UNDEFINED_OBJECT, unknown()))?;
+            .ok_or_else(|| pg_error(UNDEFINED_OBJECT, unknown()))?;
         if name.starts_with("reg") && to == PgType::Oid {
-            let is_integer = self.kind(&expr)?.is_integer();
-            let expr = if is_integer { self.convert(expr, &PgType::Oid)? } else { expr };
-            return self.function("number as", vec![lit(name), expr]);
+            let is_integer = self.type_of(&expr)?.is_integer();
+            let expr = if is_integer { self.coerce(expr, &PgType::Oid)? } else { expr };
+            return self.call_function("number as", vec![lit(name), expr]);
         }
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
         // by name.
-        let expr = match own_call(&expr) {
+        let expr = match as_dispatch_call(&expr) {
             Some((_, items))
-                if name_of_call(&expr).starts_with("array(") && to.item().is_some() =>
+                if call_descriptor(&expr).starts_with("array(") && to.element_type().is_some() =>
             {
                 let items = items
                     .iter()
-                    .map(|item| self.convert(item.clone(), to.item().unwrap_or(&to)))
+                    .map(|item| self.coerce(item.clone(), to.element_type().unwrap_or(&to)))
                     .collect::<Result<Vec<_>>>()?;
                 if items.is_empty() {
-                    literal(&PgValue::List(Vec::new()), &to)?
+                    typed_literal(&PgValue::List(Vec::new()), &to)?
                 } else {
-                    self.function("array", items)?
+                    self.call_function("array", items)?
                 }
             }
-            Some(_) if name_of_call(&expr).starts_with("number as(") && to == PgType::Oid => {
-                cast(expr, to.arrow())
+            Some(_) if call_descriptor(&expr).starts_with("number as(") && to == PgType::Oid => {
+                cast(expr, to.to_arrow())
             }
             _ => expr,
         };
-        let expr = self.convert(expr, &to)?;
+        let expr = self.coerce(expr, &to)?;
         match (name, &modifiers[..]) {
-            ("char", [] | [1]) => self.function("left", vec![expr, lit(1)]),
-            ("name", []) if self.text(&expr)?.is_none_or(|name| name.len() < 64) => Ok(expr),
-            ("name", []) => self.function("left", vec![expr, lit(63)]),
+            ("char", [] | [1]) => self.call_function("left", vec![expr, lit(1)]),
+            ("name", []) if self.constant_text(&expr)?.is_none_or(|name| name.len() < 64) => {
+                Ok(expr)
+            }
+            ("name", []) => self.call_function("left", vec![expr, lit(63)]),
             (_, []) | ("float" | "float4", [_]) => Ok(expr),
             ("varchar" | "character varying", &[length @ 1..=i32::MAX]) => {
-                self.function("left", vec![expr, lit(length)])
+                self.call_function("left", vec![expr, lit(length)])
             }
             (_, &[digits] | &[digits, _])
                 if to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
             {
-                self.function(
+                self.call_function(
                     "with precision",
                     vec![expr, lit(modifiers.get(1).copied().unwrap_or(0)), lit(digits)],
                 )
@@ -290,12 +297,12 @@ impl ExprContext<'_> {
             (_, &[decimals @ 0..=i32::MAX])
                 if matches!(to, PgType::Timestamp | PgType::Timestamptz) =>
             {
-                self.function("with precision", vec![expr, lit(decimals)])
+                self.call_function("with precision", vec![expr, lit(decimals)])
             }
             _ if modifiers.iter().any(|number| *number < 1) && to == PgType::Text => {
-                Err(fault(INVALID_VALUE, format!("invalid length in {}", quoted(said))))
+                Err(pg_error(INVALID_VALUE, format!("invalid length in {}", quote_value(said))))
             }
-            _ => Err(unsupported(format!("the type {}", quoted(said)))),
+            _ => Err(unsupported(format!("the type {}", quote_value(said)))),
         }
     }
 }

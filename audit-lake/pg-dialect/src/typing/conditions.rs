@@ -12,18 +12,18 @@ use datafusion::logical_expr::{
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState};
 
-use super::coercion::{self, literal, name_of_call, own_call};
-use super::{ExprContext, said};
-use crate::error::{fault, unsupported};
+use super::coercion::{self, as_dispatch_call, call_descriptor, typed_literal};
+use super::{ExprContext, literal_text};
+use crate::error::{pg_error, unsupported};
 use crate::functions::patterns;
 use crate::values::{PgType, PgValue};
-use crate::{MARK, has, subqueries};
+use crate::{MARK, any_subexpr, subqueries};
 
 /// The maximum number of preceding conditions that are considered as guards for a condition that
 /// can fail.
 const GUARDS_MAX: usize = 8;
 
-fn comparison(name: &str) -> Option<Operator> {
+fn comparison_operator(name: &str) -> Option<Operator> {
     Some(match name {
         "=" => Operator::Eq,
         "<>" => Operator::NotEq,
@@ -37,7 +37,7 @@ fn comparison(name: &str) -> Option<Operator> {
 }
 
 /// Returns the fields of a row constructor such as `(a, b)`.
-pub(crate) fn fields(expr: &Expr) -> Option<&[Expr]> {
+pub(crate) fn row_fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
         Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
         _ => None,
@@ -45,22 +45,28 @@ pub(crate) fn fields(expr: &Expr) -> Option<&[Expr]> {
 }
 
 /// Combines conditions into a balanced tree, with `OR` if `is_any` is set and with `AND` otherwise.
-pub(super) fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
+pub(super) fn combine_conditions(mut all: Vec<Expr>, is_any: bool) -> Expr {
     if all.len() < 2 {
         return all.pop().unwrap_or_else(|| lit(!is_any));
     }
-    let later = joined(all.split_off(all.len() / 2), is_any);
-    binary_expr(joined(all, is_any), if is_any { Operator::Or } else { Operator::And }, later)
+    let later = combine_conditions(all.split_off(all.len() / 2), is_any);
+    binary_expr(
+        combine_conditions(all, is_any),
+        if is_any { Operator::Or } else { Operator::And },
+        later,
+    )
 }
 
 /// Returns true if `expr` can fail depending on a column's value, as a division, a cast, `ln` or
 /// `sqrt` can.
 pub(super) fn may_fail(expr: &Expr) -> bool {
-    has(expr, |part| {
+    any_subexpr(expr, |part| {
         let is_read =
             |argument: Option<&Expr>| argument.is_some_and(|argument| argument.any_column_refs());
-        let (name, last) =
-            (name_of_call(part), own_call(part).and_then(|(_, arguments)| arguments.last()));
+        let (name, last) = (
+            call_descriptor(part),
+            as_dispatch_call(part).and_then(|(_, arguments)| arguments.last()),
+        );
         ["/(", "%(", "cast of(", "cast longer(", "ln(", "sqrt("]
             .iter()
             .any(|known| name.starts_with(known))
@@ -69,8 +75,8 @@ pub(super) fn may_fail(expr: &Expr) -> bool {
 }
 
 /// Returns the tested value if `expr` is an `IN` list, or if DataFusion may turn it into one.
-fn listed(expr: &Expr) -> Option<&Expr> {
-    fn compared(expr: &Expr) -> Option<&Expr> {
+fn in_list_operand(expr: &Expr) -> Option<&Expr> {
+    fn equality_operand(expr: &Expr) -> Option<&Expr> {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) => Some(left),
             Expr::InList(within) => Some(&within.expr),
@@ -79,95 +85,100 @@ fn listed(expr: &Expr) -> Option<&Expr> {
     }
     match expr {
         Expr::InList(within) => Some(&within.expr),
-        Expr::Not(other) => listed(other),
-        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => compared(right),
+        Expr::Not(other) => in_list_operand(other),
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => equality_operand(right),
         _ => None,
     }
 }
 
 /// Hides a boolean from DataFusion's simplifier, which would merge two `IN` lists on the same value
 /// and mishandle NULL.
-fn apart(truth: Expr) -> Expr {
+fn hide_from_simplifier(truth: Expr) -> Expr {
     cast(cast(truth, DataType::Int8), DataType::Boolean)
 }
 
 impl ExprContext<'_> {
-    pub(super) fn condition(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+    pub(super) fn resolve_condition(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let take = std::mem::take;
         match (name, &mut arguments[..]) {
-            (_, [left, right]) if comparison(name).is_some() => self.compare(name, take(left), take(right)),
-            ("not", [condition]) => Ok(match self.truth(take(condition))? {
+            (_, [left, right]) if comparison_operator(name).is_some() => self.compare(name, take(left), take(right)),
+            ("not", [condition]) => Ok(match self.coerce_to_bool(take(condition))? {
                 Expr::InSubquery(within) => Expr::InSubquery(InSubquery { negated: !within.negated, ..within }),
                 other => not(other),
             }),
-            ("is null" | "is not null", all) => Ok(joined(all.iter().map(|field| if name == "is null" { Expr::is_null } else { Expr::is_not_null }(field.clone())).collect(), false)),
+            ("is null" | "is not null", all) => Ok(combine_conditions(all.iter().map(|field| if name == "is null" { Expr::is_null } else { Expr::is_not_null }(field.clone())).collect(), false)),
             ("is between", [value, low, high]) => {
-                Ok(self.compare(">=", self.typing.again(value)?, take(low))?.and(self.compare("<=", take(value), take(high))?))
+                Ok(self.compare(">=", self.typing.clone_expr(value)?, take(low))?.and(self.compare("<=", take(value), take(high))?))
             }
             ("in list", [value, items @ ..]) => self.in_list(take(value), items.to_vec()),
-            ("any item" | "all items", [operator, value, list]) => self.in_array(said(operator), take(value), take(list), name == "any item"),
-            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.in_rows(said(operator), &take(value), &rows.subquery, name == "any row"),
-            ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.matches(name, take(text), take(pattern)),
-            ("+" | "-" | "*" | "/", [_, _]) => self.function(name, self.operands(arguments)?),
-            _ => self.function(name, arguments),
+            ("any item" | "all items", [operator, value, list]) => self.compare_with_array(literal_text(operator), take(value), take(list), name == "any item"),
+            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.compare_with_subquery(literal_text(operator), &take(value), &rows.subquery, name == "any row"),
+            ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.build_pattern_match(name, take(text), take(pattern)),
+            ("+" | "-" | "*" | "/", [_, _]) => self.call_function(name, self.coerce_real_operands(arguments)?),
+            _ => self.call_function(name, arguments),
         }
     }
 
     /// Converts all expressions to one type that DataFusion orders as PostgreSQL does.
-    pub(super) fn comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
-        let kind = coercion::common(self.kinds(&all)?).ok().filter(|kind| *kind != PgType::Json);
+    pub(super) fn make_comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kind =
+            coercion::common_type(self.types_of(&all)?).ok().filter(|kind| *kind != PgType::Json);
         if kind.is_none() {
-            return Err(self.undefined("=", &all[..all.len().min(2)]));
+            return Err(self.no_such_function("=", &all[..all.len().min(2)]));
         }
-        self.unify(self.operands(all)?)?.into_iter().map(|value| self.compared(value)).collect()
+        self.unify_types(self.coerce_real_operands(all)?)?
+            .into_iter()
+            .map(|value| self.comparison_key(value))
+            .collect()
     }
 
     /// Returns the expression by which a value is compared.
-    fn compared(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == PgType::Jsonb {
-            self.function("bare of", vec![value])
+    fn comparison_key(self, value: Expr) -> Result<Expr> {
+        if self.type_of(&value)? == PgType::Jsonb {
+            self.call_function("bare of", vec![value])
         } else {
-            self.key(value)
+            self.sort_key(value)
         }
     }
 
     /// Returns the sort key of a value. An interval sorts by its length.
-    pub(crate) fn key(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == PgType::Interval {
-            self.function("span of", vec![value])
+    pub(crate) fn sort_key(self, value: Expr) -> Result<Expr> {
+        if self.type_of(&value)? == PgType::Interval {
+            self.call_function("span of", vec![value])
         } else {
             Ok(value)
         }
     }
 
-    /// Like [`Self::key`], but also handles `jsonb`. Use it only where nothing but the order
+    /// Like [`Self::sort_key`], but also handles `jsonb`. Use it only where nothing but the order
     /// matters.
-    pub(crate) fn rank(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == PgType::Jsonb {
-            self.function("rank of", vec![value])
+    pub(crate) fn sort_key_with_jsonb(self, value: Expr) -> Result<Expr> {
+        if self.type_of(&value)? == PgType::Jsonb {
+            self.call_function("rank of", vec![value])
         } else {
-            self.key(value)
+            self.sort_key(value)
         }
     }
 
     pub(crate) fn compare(self, name: &str, left: Expr, right: Expr) -> Result<Expr> {
-        let operator = comparison(name).ok_or_else(|| unsupported(format!("{name} here")))?;
-        if let (Some(left), Some(right)) = (fields(&left), fields(&right)) {
+        let operator =
+            comparison_operator(name).ok_or_else(|| unsupported(format!("{name} here")))?;
+        if let (Some(left), Some(right)) = (row_fields(&left), row_fields(&right)) {
             return self.compare_rows(name, left, right);
         }
         let both = [left, right];
-        let kinds = self.kinds(&both)?;
+        let kinds = self.types_of(&both)?;
         let is_equality =
             matches!(operator, Operator::Eq | Operator::NotEq | Operator::IsDistinctFrom);
         if kinds.contains(&PgType::Record) || kinds.contains(&PgType::Jsonb) && !is_equality {
             return Err(unsupported(format!("{} {name} {}", kinds[0], kinds[1])));
         }
-        if coercion::common(kinds).is_err() {
-            return Err(self.undefined(name, &both));
+        if coercion::common_type(kinds).is_err() {
+            return Err(self.no_such_function(name, &both));
         }
-        let mut both = self.comparable(both.into())?;
-        if !is_equality && self.kind(&both[0])?.item().is_some() {
-            return Ok(binary_expr(self.function("order of", both)?, operator, lit(0)));
+        let mut both = self.make_comparable(both.into())?;
+        if !is_equality && self.type_of(&both[0])?.element_type().is_some() {
+            return Ok(binary_expr(self.call_function("order of", both)?, operator, lit(0)));
         }
         Ok(binary_expr(both.remove(0), operator, both.remove(0)))
     }
@@ -175,13 +186,17 @@ impl ExprContext<'_> {
     /// Compares two rows field by field. The first field that differs decides.
     fn compare_rows(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
         if left.len() != right.len() {
-            return Err(fault(SYNTAX_ERROR, "unequal number of entries in row expressions"));
+            return Err(pg_error(SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
         let one = |name, at: usize| {
-            self.compare(name, self.typing.again(&left[at])?, self.typing.again(&right[at])?)
+            self.compare(
+                name,
+                self.typing.clone_expr(&left[at])?,
+                self.typing.clone_expr(&right[at])?,
+            )
         };
         if !name.starts_with(['<', '>']) || name == "<>" {
-            return Ok(joined(
+            return Ok(combine_conditions(
                 (0..left.len()).map(|at| one(name, at)).collect::<Result<_>>()?,
                 name != "=",
             ));
@@ -199,73 +214,92 @@ impl ExprContext<'_> {
     fn in_list(self, value: Expr, items: Vec<Expr>) -> Result<Expr> {
         let (read, mut fixed): (Vec<_>, Vec<_>) =
             items.into_iter().partition(Expr::any_column_refs);
-        let kinds = self.kinds(&fixed)?.into_iter().chain([self.kind(&value)?]);
-        if let (Ok(real @ PgType::Float4), 2..) = (coercion::common(kinds), fixed.len()) {
+        let kinds = self.types_of(&fixed)?.into_iter().chain([self.type_of(&value)?]);
+        if let (Ok(real @ PgType::Float4), 2..) = (coercion::common_type(kinds), fixed.len()) {
             fixed =
-                fixed.into_iter().map(|item| self.convert(item, &real)).collect::<Result<_>>()?;
+                fixed.into_iter().map(|item| self.coerce(item, &real)).collect::<Result<_>>()?;
         }
-        self.among("=", value, fixed.into_iter().chain(read).collect(), true)
+        self.compare_with_list("=", value, fixed.into_iter().chain(read).collect(), true)
     }
 
     /// Builds a condition that `operator` holds for any of `items`, or for all of them.
-    fn among(self, operator: &str, value: Expr, items: Vec<Expr>, is_any: bool) -> Result<Expr> {
+    fn compare_with_list(
+        self,
+        operator: &str,
+        value: Expr,
+        items: Vec<Expr>,
+        is_any: bool,
+    ) -> Result<Expr> {
         if operator == if is_any { "=" } else { "<>" }
-            && fields(&value).is_none()
+            && row_fields(&value).is_none()
             && !items.is_empty()
         {
-            let mut all = self.comparable([value].into_iter().chain(items).collect())?;
+            let mut all = self.make_comparable([value].into_iter().chain(items).collect())?;
             let (value, count) = (all.remove(0), all.len());
-            all.retain(|item| !matches!(self.constant(item), Ok(Some(PgValue::Null))));
+            all.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
             let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
             let is_open = all.iter().any(|item| item.any_column_refs() || item.contains_outer());
             let within = (!all.is_empty()).then(|| value.in_list(all, !is_any));
-            let within = if is_open { within.map(apart) } else { within };
-            return Ok(joined(within.into_iter().chain(unknown).collect(), is_any));
+            let within = if is_open { within.map(hide_from_simplifier) } else { within };
+            return Ok(combine_conditions(within.into_iter().chain(unknown).collect(), is_any));
         }
-        let one = |item| self.condition(operator, vec![self.typing.again(&value)?, item]);
-        Ok(joined(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
+        let one =
+            |item| self.resolve_condition(operator, vec![self.typing.clone_expr(&value)?, item]);
+        Ok(combine_conditions(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
     }
 
-    fn in_array(self, operator: &str, value: Expr, list: Expr, is_any: bool) -> Result<Expr> {
-        let list = match self.kind(&list)? {
+    fn compare_with_array(
+        self,
+        operator: &str,
+        value: Expr,
+        list: Expr,
+        is_any: bool,
+    ) -> Result<Expr> {
+        let list = match self.type_of(&list)? {
             PgType::Unknown => {
-                self.convert(list, &coercion::common([self.kind(&value)?])?.list())?
+                self.coerce(list, &coercion::common_type([self.type_of(&value)?])?.array_type())?
             }
             _ => list,
         };
-        let kind = self.kind(&list)?;
-        let item = kind.item().ok_or_else(|| {
-            fault(SqlState("42809"), "ANY and ALL need an array on their right side")
+        let kind = self.type_of(&list)?;
+        let item = kind.element_type().ok_or_else(|| {
+            pg_error(SqlState("42809"), "ANY and ALL need an array on their right side")
         })?;
-        let value = match coercion::of_operands(&[self.kind(&value)?, item.clone()]) {
-            Ok(wide @ PgType::Float8) => self.convert(value, &wide)?,
+        let value = match coercion::common_operand_type(&[self.type_of(&value)?, item.clone()]) {
+            Ok(wide @ PgType::Float8) => self.coerce(value, &wide)?,
             _ => value,
         };
-        match (self.constant(&list)?, own_call(&list)) {
+        match (self.constant_value(&list)?, as_dispatch_call(&list)) {
             (Some(PgValue::Null), _) => {
-                self.condition(operator, vec![value, literal(&PgValue::Null, item)?])
+                self.resolve_condition(operator, vec![value, typed_literal(&PgValue::Null, item)?])
             }
-            (Some(all), _) => self.among(
+            (Some(all), _) => self.compare_with_list(
                 operator,
                 value,
-                all.items().iter().map(|one| literal(one, item)).collect::<Result<_>>()?,
+                all.items().iter().map(|one| typed_literal(one, item)).collect::<Result<_>>()?,
                 is_any,
             ),
-            (_, Some((_, items))) if name_of_call(&list).starts_with("array(") => {
-                self.among(operator, value, items.to_vec(), is_any)
+            (_, Some((_, items))) if call_descriptor(&list).starts_with("array(") => {
+                self.compare_with_list(operator, value, items.to_vec(), is_any)
             }
-            _ => self.function(
+            _ => self.call_function(
                 &format!("{operator}{}", if is_any { "any" } else { "all" }),
                 vec![value, list],
             ),
         }
     }
 
-    fn in_rows(self, operator: &str, value: &Expr, rows: &Subquery, is_any: bool) -> Result<Expr> {
+    fn compare_with_subquery(
+        self,
+        operator: &str,
+        value: &Expr,
+        rows: &Subquery,
+        is_any: bool,
+    ) -> Result<Expr> {
         let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
-        let values = fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
+        let values = row_fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
         if values.len() != columns.len() {
-            return Err(fault(
+            return Err(pg_error(
                 SYNTAX_ERROR,
                 format!(
                     "subquery has {} columns, and is compared with {}",
@@ -274,23 +308,23 @@ impl ExprContext<'_> {
                 ),
             ));
         }
-        let op = comparison(operator)
+        let op = comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
         let (inside, mut ours, mut theirs) =
-            (self.typing.at(rows.subquery.schema()), Vec::new(), Vec::new());
+            (self.typing.context_for(rows.subquery.schema()), Vec::new(), Vec::new());
         for (value, column) in values.into_iter().zip(columns) {
-            let kinds = [self.kind(&value)?, inside.kind(&column)?];
-            let kind = coercion::of_operands(&kinds).map_err(|_| {
-                self.undefined(
+            let kinds = [self.type_of(&value)?, inside.type_of(&column)?];
+            let kind = coercion::common_operand_type(&kinds).map_err(|_| {
+                self.no_such_function(
                     operator,
-                    &kinds.map(|kind| literal(&PgValue::Null, &kind).unwrap_or_default()),
+                    &kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default()),
                 )
             })?;
-            ours.push(self.compared(self.convert(value, &kind)?)?);
-            theirs.push(inside.compared(inside.convert(column, &kind)?)?);
+            ours.push(self.comparison_key(self.coerce(value, &kind)?)?);
+            theirs.push(inside.comparison_key(inside.coerce(column, &kind)?)?);
         }
         let one = |mut all: Vec<Expr>| {
-            if all.len() == 1 { Ok(all.remove(0)) } else { self.engine("struct", all) }
+            if all.len() == 1 { Ok(all.remove(0)) } else { self.native_call("struct", all) }
         };
         let subquery = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
             .project([one(theirs)?.alias(format!("row{MARK}"))])?
@@ -310,20 +344,20 @@ impl ExprContext<'_> {
         })
     }
 
-    fn matches(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
+    fn build_pattern_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
         let both = [text, pattern];
-        if self.kinds(&both)?.iter().any(|kind| !kind.widens_to(&PgType::Text)) {
-            return Err(self.undefined(operator, &both));
+        if self.types_of(&both)?.iter().any(|kind| !kind.widens_to(&PgType::Text)) {
+            return Err(self.no_such_function(operator, &both));
         }
-        let [text, pattern] = both.map(|expr| self.convert(expr, &PgType::Text));
+        let [text, pattern] = both.map(|expr| self.coerce(expr, &PgType::Text));
         let (text, pattern, is_negated, any_case) =
             (text?, pattern?, operator.starts_with('!'), operator.ends_with('*'));
-        let constant = self.text(&pattern)?;
+        let constant = self.constant_text(&pattern)?;
         if operator.contains("~~") {
             if constant.is_some_and(|pattern| {
                 pattern.bytes().rev().take_while(|letter| *letter == b'\\').count() % 2 == 1
             }) {
-                return Err(fault(
+                return Err(pg_error(
                     SqlState("22025"),
                     "LIKE pattern must not end with escape character",
                 ));
@@ -337,38 +371,49 @@ impl ExprContext<'_> {
             )));
         }
         let written = constant
-            .map(|pattern| patterns::checked(&pattern, if any_case { "i" } else { "" }))
+            .map(|pattern| {
+                patterns::validate_and_translate(&pattern, if any_case { "i" } else { "" })
+            })
             .transpose()?;
         // DataFusion turns simple regular expressions into LIKE, where a backslash would be an
         // escape.
-        let holds =
-            match written.filter(|written| !written.contains(r"\\") && !written.contains(r"\x")) {
-                Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
-                None => self.function(operator.trim_start_matches('!'), vec![text, pattern])?,
-            };
+        let holds = match written
+            .filter(|written| !written.contains(r"\\") && !written.contains(r"\x"))
+        {
+            Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
+            None => self.call_function(operator.trim_start_matches('!'), vec![text, pattern])?,
+        };
         Ok(if is_negated { not(holds) } else { holds })
     }
 
     /// Builds `AND` or `OR` with short-circuit behavior. In `n <> 0 AND 10 / n > 1`, PostgreSQL
     /// skips the division if the first condition is false, but DataFusion would not.
-    pub(super) fn both(self, left: Expr, is_and: bool, right: Expr) -> Result<Expr> {
+    pub(super) fn short_circuit_and_or(
+        self,
+        left: Expr,
+        is_and: bool,
+        right: Expr,
+    ) -> Result<Expr> {
         let (op, left, mut right) = (
             if is_and { Operator::And } else { Operator::Or },
-            self.truth(left)?,
-            self.truth(right)?,
+            self.coerce_to_bool(left)?,
+            self.coerce_to_bool(right)?,
         );
         // Search both sides at any depth, because DataFusion folds away the constants between the
         // lists first.
         let is_in_both = |part: &Expr| {
-            listed(part).is_some_and(|value| has(&left, |other| listed(other) == Some(value)))
+            in_list_operand(part).is_some_and(|value| {
+                any_subexpr(&left, |other| in_list_operand(other) == Some(value))
+            })
         };
-        if (is_and || has(&right, |part| matches!(part, Expr::Not(_))))
-            && has(&right, is_in_both)
-            && !has(&right, |part| subqueries::of(part).is_some())
+        if (is_and || any_subexpr(&right, |part| matches!(part, Expr::Not(_))))
+            && any_subexpr(&right, is_in_both)
+            && !any_subexpr(&right, |part| subqueries::as_subquery(part).is_some())
         {
-            right = apart(right);
+            right = hide_from_simplifier(right);
         }
-        let has_subquery = |expr: &Expr| has(expr, |part| subqueries::of(part).is_some());
+        let has_subquery =
+            |expr: &Expr| any_subexpr(expr, |part| subqueries::as_subquery(part).is_some());
         if may_fail(&right) && !has_subquery(&right) {
             let (columns, mut before, mut guards): (HashSet<_>, _, _) =
                 (right.column_refs(), Some(&left), Vec::new());
@@ -387,12 +432,12 @@ impl ExprContext<'_> {
                     .iter()
                     .all(|its| columns.iter().any(|own| own.relation == its.relation));
                 if is_near && !may_fail(last) && !has_subquery(last) && !last.is_volatile() {
-                    guards.push(self.typing.again(last)?);
+                    guards.push(self.typing.clone_expr(last)?);
                 }
             }
             if !guards.is_empty() {
-                let guard = joined(guards, !is_and);
-                right = self.case(
+                let guard = combine_conditions(guards, !is_and);
+                right = self.build_case(
                     vec![
                         if is_and { guard.is_not_false() } else { guard.is_not_true() },
                         right,

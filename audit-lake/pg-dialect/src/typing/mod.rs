@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 
 pub(super) use aggregates::is_aggregate;
 pub(super) use coercion::type_and_modifiers;
-pub(super) use conditions::fields;
+pub(super) use conditions::row_fields;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, ScalarValue, internal_err};
@@ -26,7 +26,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use parking_lot::Mutex;
 use writ_model::sqlstate::{SqlState, TOO_LARGE, UNDEFINED_FUNCTION};
 
-use super::error::{fault, unsupported};
+use super::error::{pg_error, unsupported};
 use super::functions::{self, CallDescriptor, FunctionImpl, FunctionOverload, SignatureType};
 use super::values::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 use super::values::interval::DateTimeUnit;
@@ -43,7 +43,7 @@ const COPIES_MAX: usize = 200_000;
 /// Catalog columns whose arrays start at index 0 and are printed with spaces between the elements.
 const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
 
-pub(super) fn arguments() -> Arc<ScalarUDF> {
+pub(super) fn placeholder_udf() -> Arc<ScalarUDF> {
     static IT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let never = Arc::new(|_: &[_]| internal_err!("a call was not resolved during planning"));
         Arc::new(create_udf(ARGUMENTS, Vec::new(), DataType::Null, Volatility::Volatile, never))
@@ -56,12 +56,12 @@ pub(super) fn arguments() -> Arc<ScalarUDF> {
 pub(super) struct TypeResolver {
     /// Provides DataFusion's functions.
     engine: SessionState,
-    scene: StatementContext,
+    statement: StatementContext,
     parameters: Mutex<Vec<QueryParameter>>,
     changes: Mutex<Vec<SettingChange>>,
     /// The settings that the statement has read.
     settings: Mutex<BTreeMap<String, String>>,
-    copies: AtomicUsize,
+    copied_nodes: AtomicUsize,
 }
 
 /// The context in which an expression is resolved.
@@ -80,20 +80,20 @@ impl TypeResolver {
     ) -> Self {
         Self {
             engine,
-            scene,
+            statement: scene,
             parameters: Mutex::new(parameters),
             changes: Mutex::default(),
             settings: Mutex::default(),
-            copies: AtomicUsize::new(0),
+            copied_nodes: AtomicUsize::new(0),
         }
     }
 
-    pub(super) fn at<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
+    pub(super) fn context_for<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
         ExprContext { typing: self, schema }
     }
 
     /// Combines the plan with the parameter types and settings that were collected during planning.
-    pub(super) fn planned(&self, plan: LogicalPlan) -> PlannedQuery {
+    pub(super) fn finish_plan(&self, plan: LogicalPlan) -> PlannedQuery {
         let parameters =
             self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
         PlannedQuery {
@@ -104,9 +104,9 @@ impl TypeResolver {
         }
     }
 
-    fn count(&self) -> Result<TreeNodeRecursion> {
-        if self.copies.fetch_add(1, Ordering::Relaxed) > COPIES_MAX {
-            return Err(fault(
+    fn charge_copied_node(&self) -> Result<TreeNodeRecursion> {
+        if self.copied_nodes.fetch_add(1, Ordering::Relaxed) > COPIES_MAX {
+            return Err(pg_error(
                 TOO_LARGE,
                 "the statement is too complex to plan; split it into smaller statements",
             ));
@@ -115,20 +115,22 @@ impl TypeResolver {
     }
 
     /// Clones an expression, counting its nodes against [`COPIES_MAX`].
-    fn again(&self, expr: &Expr) -> Result<Expr> {
+    fn clone_expr(&self, expr: &Expr) -> Result<Expr> {
         expr.apply(|part| {
-            if let Some(subquery) = super::subqueries::of(part) {
-                self.plan_again(&subquery.subquery)?;
+            if let Some(subquery) = super::subqueries::as_subquery(part) {
+                self.clone_plan(&subquery.subquery)?;
             }
-            self.count()
+            self.charge_copied_node()
         })?;
         Ok(expr.clone())
     }
 
     /// Clones a plan, counting its nodes against [`COPIES_MAX`].
-    pub(super) fn plan_again(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    pub(super) fn clone_plan(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         plan.apply_with_subqueries(|node| {
-            self.count().and_then(|_| node.apply_expressions(|expr| expr.apply(|_| self.count())))
+            self.charge_copied_node().and_then(|_| {
+                node.apply_expressions(|expr| expr.apply(|_| self.charge_copied_node()))
+            })
         })?;
         Ok(plan.clone())
     }
@@ -140,24 +142,24 @@ impl ExprPlanner for TypeResolver {
         said: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
-        CancelFlag::within(self.engine.config_options()).check()?;
-        let place = self.at(schema);
+        CancelFlag::from_options(self.engine.config_options()).check()?;
+        let place = self.context_for(schema);
         Ok(PlannerResult::Planned(match (said.op, said.left) {
-            (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.call(
+            (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.resolve_call(
                 &name,
-                all.args.into_iter().map(|argument| place.argument(argument)).collect(),
+                all.args.into_iter().map(|argument| place.narrow_int_literal(argument)).collect(),
             )?,
-            (operator, left) => place.both(
-                place.argument(left),
+            (operator, left) => place.short_circuit_and_or(
+                place.narrow_int_literal(left),
                 operator == BinaryOperator::And,
-                place.argument(said.right),
+                place.narrow_int_literal(said.right),
             )?,
         }))
     }
 }
 
 /// Returns true if this module resolves the function itself, without the function tables.
-pub(super) fn has(name: &str) -> bool {
+pub(super) fn is_special_function(name: &str) -> bool {
     let others = [
         "now",
         "transaction_timestamp",
@@ -173,17 +175,17 @@ pub(super) fn has(name: &str) -> bool {
 }
 
 /// Returns the value of a string constant that [`super::syntax`] has inserted.
-fn said(expr: &Expr) -> &str {
+fn literal_text(expr: &Expr) -> &str {
     expr.as_literal().and_then(|value| value.try_as_str().flatten()).unwrap_or_default()
 }
 
-fn is_vector(expr: &Expr) -> bool {
+fn is_vector_column(expr: &Expr) -> bool {
     matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if VECTORS.contains(&column.name.as_str()))
 }
 
 impl ExprContext<'_> {
     /// Types an integer literal as `integer` if it fits.
-    fn argument(self, expr: Expr) -> Expr {
+    fn narrow_int_literal(self, expr: Expr) -> Expr {
         match &expr {
             Expr::Literal(ScalarValue::Int64(Some(number)), _) => {
                 i32::try_from(*number).map_or(expr, lit)
@@ -194,119 +196,133 @@ impl ExprContext<'_> {
 
     /// Resolves a function, an operator, or one of the internal calls that [`super::syntax`]
     /// generates.
-    pub(super) fn call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        if let Some(answer) = self.of_session(name, &arguments)? {
+    pub(super) fn resolve_call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        if let Some(answer) = self.resolve_session_function(name, &arguments)? {
             return Ok(answer);
         }
         match (name, &mut arguments[..]) {
             ("itself", [expr]) => Ok(std::mem::take(expr)),
-            ("shown", [expr]) if is_vector(expr) && self.kind(expr)?.item().is_some() => {
+            ("shown", [expr])
+                if is_vector_column(expr) && self.type_of(expr)?.element_type().is_some() =>
+            {
                 let name = expr.qualified_name().1;
-                Ok(self.call("array_to_string", vec![std::mem::take(expr), lit(" ")])?.alias(name))
+                Ok(self
+                    .resolve_call("array_to_string", vec![std::mem::take(expr), lit(" ")])?
+                    .alias(name))
             }
-            ("shown", [expr]) => self.named(std::mem::take(expr)),
-            ("::", [expr, kind]) => self.cast(std::mem::take(expr), said(kind)),
-            ("count of rows", [count]) => match self.constant(count)? {
+            ("shown", [expr]) => self.oid_alias_to_name(std::mem::take(expr)),
+            ("::", [expr, kind]) => self.explicit_cast(std::mem::take(expr), literal_text(kind)),
+            ("count of rows", [count]) => match self.constant_value(count)? {
                 Some(count) if count.float() < 0.0 => {
-                    Err(fault(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
+                    Err(pg_error(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
                 }
-                _ => self.convert(std::mem::take(count), &PgType::Int8),
+                _ => self.coerce(std::mem::take(count), &PgType::Int8),
             },
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
-                self.cast(std::mem::take(value), name)
+                self.explicit_cast(std::mem::take(value), name)
             }
             (WHOLE_ROW, _) => {
                 Err(unsupported("a whole row here; name its columns, or write to_json(t)"))
             }
-            ("left of" | "right of" | "either of", [_, _]) => self.merged(name, arguments),
-            ("aggregate of", [name, carrier]) => {
-                self.aggregate(said(name), std::mem::take(carrier))
+            ("left of" | "right of" | "either of", [_, _]) => {
+                self.merged_using_column(name, arguments)
             }
-            ("case when" | "case of", _) => self.case(arguments, name == "case of"),
-            ("coalesce" | "greatest" | "least", [_, ..]) => self.one_of(name, arguments),
+            ("aggregate of", [name, carrier]) => {
+                self.resolve_aggregate(literal_text(name), std::mem::take(carrier))
+            }
+            ("case when" | "case of", _) => self.build_case(arguments, name == "case of"),
+            ("coalesce" | "greatest" | "least", [_, ..]) => {
+                self.resolve_coalesce_like(name, arguments)
+            }
             ("nullif", [value, other]) => {
                 let is_same =
-                    self.compare("=", self.typing.again(value)?, std::mem::take(other))?;
-                self.case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
+                    self.compare("=", self.typing.clone_expr(value)?, std::mem::take(other))?;
+                self.build_case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
             }
-            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.function(
+            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.call_function(
                 "number as",
                 vec![lit(name.trim_start_matches("to_")), std::mem::take(said), lit(true)],
             ),
-            ("row", all) if all.iter().any(|field| fields(field).is_some()) => {
+            ("row", all) if all.iter().any(|field| row_fields(field).is_some()) => {
                 Err(unsupported("a row inside a row"))
             }
-            ("row", _) => self.engine("struct", arguments),
+            ("row", _) => self.native_call("struct", arguments),
             ("extract" | "date_part" | "date_trunc", [field, ..])
-                if self.kind(field)?.widens_to(&PgType::Text) =>
+                if self.type_of(field)?.widens_to(&PgType::Text) =>
             {
-                *field = match self.text(field)? {
+                *field = match self.constant_text(field)? {
                     Some(name) => lit(name.to_lowercase()),
-                    None => self.function("lower", vec![std::mem::take(field)])?,
+                    None => self.call_function("lower", vec![std::mem::take(field)])?,
                 };
-                self.function(name, arguments)
+                self.call_function(name, arguments)
             }
-            _ => self.of_lists(name, arguments),
+            _ => self.resolve_array_call(name, arguments),
         }
     }
 
-    fn of_lists(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+    fn resolve_array_call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         match (name, &mut arguments[..]) {
-            ("unnest", [list]) if self.kind(list)?.item().is_some() => {
+            ("unnest", [list]) if self.type_of(list)?.element_type().is_some() => {
                 Ok(Expr::Unnest(Unnest::new(std::mem::take(list))))
             }
             ("_pg_expandarray", [list]) => {
-                let places =
-                    self.call("generate_subscripts", vec![self.typing.again(list)?, lit(1)])?;
+                let places = self.resolve_call(
+                    "generate_subscripts",
+                    vec![self.typing.clone_expr(list)?, lit(1)],
+                )?;
                 let (items, places) = (
-                    self.call("unnest", vec![std::mem::take(list)])?,
-                    self.call("unnest", vec![places])?,
+                    self.resolve_call("unnest", vec![std::mem::take(list)])?,
+                    self.resolve_call("unnest", vec![places])?,
                 );
-                self.engine("named_struct", vec![lit("x"), items, lit("n"), places])
+                self.native_call("named_struct", vec![lit("x"), items, lit("n"), places])
             }
-            ("[]", [record, _]) if self.kind(record)? == PgType::Record => {
-                self.engine("get_field", arguments)
+            ("[]", [record, _]) if self.type_of(record)? == PgType::Record => {
+                self.native_call("get_field", arguments)
             }
-            ("[]", [json, _]) if self.kind(json)? == PgType::Jsonb => {
-                self.function("->", arguments)
+            ("[]", [json, _]) if self.type_of(json)? == PgType::Jsonb => {
+                self.call_function("->", arguments)
             }
             ("[]", [list, place]) => {
-                let place = self.convert(std::mem::take(place), &PgType::Int4)?;
-                let place =
-                    if is_vector(list) { self.call("+", vec![place, lit(1)])? } else { place };
-                self.function(name, vec![std::mem::take(list), place])
+                let place = self.coerce(std::mem::take(place), &PgType::Int4)?;
+                let place = if is_vector_column(list) {
+                    self.resolve_call("+", vec![place, lit(1)])?
+                } else {
+                    place
+                };
+                self.call_function(name, vec![std::mem::take(list), place])
             }
             ("array", all)
-                if all
-                    .iter()
-                    .any(|item| self.kind(item).is_ok_and(|kind| kind.item().is_some())) =>
+                if all.iter().any(|item| {
+                    self.type_of(item).is_ok_and(|kind| kind.element_type().is_some())
+                }) =>
             {
                 Err(unsupported("arrays of several dimensions"))
             }
-            _ => self.condition(name, arguments),
+            _ => self.resolve_condition(name, arguments),
         }
     }
 
     /// Builds a column that `USING` merges, in the common type of both sides. If either side will
     /// do, it picks one that needs no cast.
-    fn merged(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
-        let kinds = self.kinds(&pair)?;
-        let kind = coercion::common(kinds.iter().cloned())?;
-        let is_right = choice == "right of" || choice == "either of" && !kinds[0].is_like(&kind);
-        self.convert(pair.remove(is_right.into()), &kind)
+    fn merged_using_column(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
+        let kinds = self.types_of(&pair)?;
+        let kind = coercion::common_type(kinds.iter().cloned())?;
+        let is_right =
+            choice == "right of" || choice == "either of" && !kinds[0].eq_ignoring_scale(&kind);
+        self.coerce(pair.remove(is_right.into()), &kind)
     }
 
-    fn engine(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+    fn native_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         Ok(self.typing.engine.udf(name)?.call(arguments))
     }
 
-    fn kinds(self, all: &[Expr]) -> Result<Vec<PgType>> {
-        all.iter().map(|expr| self.kind(expr)).collect()
+    fn types_of(self, all: &[Expr]) -> Result<Vec<PgType>> {
+        all.iter().map(|expr| self.type_of(expr)).collect()
     }
 
-    fn undefined(self, name: &str, arguments: &[Expr]) -> DataFusionError {
+    fn no_such_function(self, name: &str, arguments: &[Expr]) -> DataFusionError {
         let kinds: Vec<String> =
-            self.kinds(arguments).unwrap_or_default().iter().map(PgType::to_string).collect();
+            self.types_of(arguments).unwrap_or_default().iter().map(PgType::to_string).collect();
         let text = match &kinds[..] {
             [left, right] if !name.starts_with(char::is_alphabetic) => {
                 format!("operator does not exist: {left} {name} {right}; a cast may be missing")
@@ -316,92 +332,98 @@ impl ExprContext<'_> {
                 kinds.join(", ")
             ),
         };
-        fault(UNDEFINED_FUNCTION, text)
+        pg_error(UNDEFINED_FUNCTION, text)
     }
 
     /// Resolves a call to a function in the [`functions`] tables.
-    fn function(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let kinds = self.kinds(&arguments)?;
-        let function =
-            functions::resolve(name, &kinds).ok_or_else(|| self.undefined(name, &arguments))?;
-        let of_items = |(at, kind): (usize, &PgType)| match function.slot(at) {
-            Some(SignatureType::List) => kind.item().cloned(),
+    fn call_function(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let kinds = self.types_of(&arguments)?;
+        let function = functions::resolve_overload(name, &kinds)
+            .ok_or_else(|| self.no_such_function(name, &arguments))?;
+        let of_items = |(at, kind): (usize, &PgType)| match function.param_type(at) {
+            Some(SignatureType::List) => kind.element_type().cloned(),
             Some(SignatureType::Item) => Some(kind.clone()),
             _ => None,
         };
-        let item = coercion::common(kinds.iter().enumerate().filter_map(of_items))
-            .map_err(|_| self.undefined(name, &arguments))?;
-        let converted = |(at, (argument, kind)): (usize, (Expr, PgType))| match function.slot(at) {
-            Some(SignatureType::Kind(wanted)) => self.convert(argument, wanted),
-            Some(SignatureType::List) => self.convert(argument, &item.clone().list()),
-            Some(SignatureType::Item) => self.convert(argument, &item),
-            _ if kind == PgType::Unknown => self.convert(argument, &PgType::Text),
-            _ if name.starts_with("has_") => Ok(argument),
-            _ => self.named(argument),
-        };
+        let item = coercion::common_type(kinds.iter().enumerate().filter_map(of_items))
+            .map_err(|_| self.no_such_function(name, &arguments))?;
+        let converted =
+            |(at, (argument, kind)): (usize, (Expr, PgType))| match function.param_type(at) {
+                Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted),
+                Some(SignatureType::List) => self.coerce(argument, &item.clone().array_type()),
+                Some(SignatureType::Item) => self.coerce(argument, &item),
+                _ if kind == PgType::Unknown => self.coerce(argument, &PgType::Text),
+                _ if name.starts_with("has_") => Ok(argument),
+                _ => self.oid_alias_to_name(argument),
+            };
         let arguments = arguments
             .into_iter()
             .zip(kinds)
             .enumerate()
             .map(converted)
             .collect::<Result<Vec<_>>>()?;
-        let gives = self.result(function, &arguments, item)?;
+        let gives = self.result_type(function, &arguments, item)?;
         match function.entry.body {
-            FunctionImpl::Rows(_) => Ok(self.own(function, gives, arguments)),
-            FunctionImpl::Engine(name @ "to_char") => self.engine(
+            FunctionImpl::Rows(_) => Ok(self.dispatch_call(function, gives, arguments)),
+            FunctionImpl::Engine(name @ "to_char") => self.native_call(
                 name,
-                arguments.into_iter().map(|it| self.in_zone(it)).collect::<Result<_>>()?,
+                arguments.into_iter().map(|it| self.to_session_zone(it)).collect::<Result<_>>()?,
             ),
-            FunctionImpl::Engine(name) => self.engine(name, arguments),
+            FunctionImpl::Engine(name) => self.native_call(name, arguments),
         }
     }
 
     /// Casts a `timestamptz` to the session's time zone. DataFusion and `to_char` take the zone
     /// from the value's Arrow type.
-    fn in_zone(self, time: Expr) -> Result<Expr> {
-        Ok(match self.kind(&time)?.arrow() {
+    fn to_session_zone(self, time: Expr) -> Result<Expr> {
+        Ok(match self.type_of(&time)?.to_arrow() {
             DataType::Timestamp(unit, Some(_)) => {
-                cast(time, DataType::Timestamp(unit, Some(self.zone().name().into())))
+                cast(time, DataType::Timestamp(unit, Some(self.zone().datafusion_name().into())))
             }
             _ => time,
         })
     }
 
     fn zone(self) -> PgTimeZone {
-        self.typing.scene.zone
+        self.typing.statement.zone
     }
 
-    fn own(self, function: &'static FunctionOverload, gives: PgType, arguments: Vec<Expr>) -> Expr {
-        let described = CallDescriptor { function, gives, zone: self.zone() };
-        functions::udf(function.entry.grows)
-            .call([lit(described.write())].into_iter().chain(arguments).collect())
+    fn dispatch_call(
+        self,
+        function: &'static FunctionOverload,
+        gives: PgType,
+        arguments: Vec<Expr>,
+    ) -> Expr {
+        let described = CallDescriptor { function, return_type: gives, zone: self.zone() };
+        functions::dispatch_udf(function.entry.grows)
+            .call([lit(described.encode())].into_iter().chain(arguments).collect())
     }
 
     /// Returns a function's result type for these arguments.
-    fn result(
+    fn result_type(
         self,
         function: &FunctionOverload,
         arguments: &[Expr],
         item: PgType,
     ) -> Result<PgType> {
-        let kinds = self.kinds(arguments)?;
+        let kinds = self.types_of(arguments)?;
         let (first, widest) = (
             kinds.first().cloned().unwrap_or(PgType::Unknown),
             kinds.iter().map(PgType::scale).max().unwrap_or(0),
         );
-        Ok(match &function.gives {
+        Ok(match &function.return_type {
             SignatureType::Kind(kind) if *kind == PgType::NUMERIC => {
                 PgType::Numeric(widest.max(QUOTIENT_SCALE))
             }
-            SignatureType::Kind(kind) if *kind == PgType::NUMERIC.list() => {
-                PgType::Numeric(widest).list()
+            SignatureType::Kind(kind) if *kind == PgType::NUMERIC.array_type() => {
+                PgType::Numeric(widest).array_type()
             }
             SignatureType::Kind(kind) => kind.clone(),
             SignatureType::Any | SignatureType::Same => first,
             SignatureType::Item | SignatureType::List => {
                 let item =
                     if matches!(item, PgType::Numeric(_)) { PgType::Numeric(widest) } else { item };
-                if function.gives == SignatureType::List { item.list() } else { item }
+                if function.return_type == SignatureType::List { item.array_type() } else { item }
             }
             SignatureType::Product if !kinds.contains(&PgType::NUMERIC) => {
                 let scale: u8 = kinds.iter().map(PgType::scale).sum();
@@ -414,7 +436,7 @@ impl ExprContext<'_> {
             SignatureType::Widest | SignatureType::Product => PgType::Numeric(widest),
             SignatureType::Rounded => match arguments
                 .get(1)
-                .map(|decimals| self.constant(decimals))
+                .map(|decimals| self.constant_value(decimals))
                 .transpose()?
                 .flatten()
             {
@@ -422,15 +444,20 @@ impl ExprContext<'_> {
                 None => PgType::Numeric(widest.max(QUOTIENT_SCALE)),
             },
             SignatureType::Field => PgType::Numeric(
-                match arguments.first().map(|field| self.text(field)).transpose()?.flatten() {
+                match arguments
+                    .first()
+                    .map(|field| self.constant_text(field))
+                    .transpose()?
+                    .flatten()
+                {
                     Some(field)
                         if field == "epoch" && kinds.get(1) != Some(&PgType::Date)
-                            || DateTimeUnit::named(&field) == Some(DateTimeUnit::Second) =>
+                            || DateTimeUnit::from_name(&field) == Some(DateTimeUnit::Second) =>
                     {
                         6
                     }
                     Some(field)
-                        if DateTimeUnit::named(&field) == Some(DateTimeUnit::Millisecond) =>
+                        if DateTimeUnit::from_name(&field) == Some(DateTimeUnit::Millisecond) =>
                     {
                         3
                     }
@@ -443,18 +470,20 @@ impl ExprContext<'_> {
 
     /// Builds `CASE`. The arguments are the operand, if there is one, then pairs of condition and
     /// result, and finally the `ELSE` value.
-    fn case(self, mut arguments: Vec<Expr>, has_operand: bool) -> Result<Expr> {
+    fn build_case(self, mut arguments: Vec<Expr>, has_operand: bool) -> Result<Expr> {
         let operand = has_operand.then(|| arguments.remove(0));
         let (whens, results): (Vec<_>, Vec<_>) =
             arguments.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).unzip();
-        let mut results = self.unify(results.into_iter().chain(arguments.pop()).collect())?;
+        let mut results = self.unify_types(results.into_iter().chain(arguments.pop()).collect())?;
         let mut whens: Vec<Expr> = match operand {
-            Some(operand) => self.comparable([operand].into_iter().chain(whens).collect())?,
-            None => whens.into_iter().map(|when| self.truth(when)).collect::<Result<_>>()?,
+            Some(operand) => self.make_comparable([operand].into_iter().chain(whens).collect())?,
+            None => {
+                whens.into_iter().map(|when| self.coerce_to_bool(when)).collect::<Result<_>>()?
+            }
         };
         // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
         // branches.
-        let is_hidden = self.kinds(&results)?.contains(&PgType::Bool)
+        let is_hidden = self.types_of(&results)?.contains(&PgType::Bool)
             && results.iter().chain(&whens).any(conditions::may_fail);
         if is_hidden {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
@@ -466,10 +495,10 @@ impl ExprContext<'_> {
         Ok(if is_hidden { cast(case, DataType::Boolean) } else { case })
     }
 
-    fn one_of(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let arguments = self.unify(arguments)?;
-        if name != "coalesce" && self.kinds(&arguments)?.contains(&PgType::Interval) {
-            return self.function(&format!("{name} of"), arguments);
+    fn resolve_coalesce_like(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let arguments = self.unify_types(arguments)?;
+        if name != "coalesce" && self.types_of(&arguments)?.contains(&PgType::Interval) {
+            return self.call_function(&format!("{name} of"), arguments);
         }
         // Flatten nested calls. DataFusion duplicates every argument but the last, so 40 nested
         // `FULL JOIN … USING` would copy the first one 10^12 times.
@@ -482,7 +511,7 @@ impl ExprContext<'_> {
             .iter()
             .rev()
             .skip(1)
-            .try_for_each(|argument| self.typing.again(argument).map(drop))?;
-        self.engine(name, arguments)
+            .try_for_each(|argument| self.typing.clone_expr(argument).map(drop))?;
+        self.native_call(name, arguments)
     }
 }

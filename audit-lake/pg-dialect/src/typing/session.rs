@@ -6,9 +6,9 @@ use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::{Expr, lit};
 use writ_model::sqlstate::SqlState;
 
-use super::coercion::literal;
-use super::{ExprContext, said};
-use crate::error::{UNDEFINED_OBJECT, fault, quoted, unsupported};
+use super::coercion::typed_literal;
+use super::{ExprContext, literal_text};
+use crate::error::{UNDEFINED_OBJECT, pg_error, quote_value, unsupported};
 use crate::values::{PgType, PgValue};
 use crate::{DATABASE, QueryParameter, SettingChange};
 
@@ -17,48 +17,51 @@ const PARAMETERS_MAX: usize = u16::MAX as usize;
 
 impl ExprContext<'_> {
     /// Resolves a session function. Returns `None` if `name` is not one.
-    pub(super) fn of_session(self, name: &str, arguments: &[Expr]) -> Result<Option<Expr>> {
-        let (scene, who) = (&self.typing.scene, &self.typing.scene.who);
-        let text = |text: Option<&str>| literal(&text.into(), &PgType::Text);
+    pub(super) fn resolve_session_function(
+        self,
+        name: &str,
+        arguments: &[Expr],
+    ) -> Result<Option<Expr>> {
+        let (scene, who) = (&self.typing.statement, &self.typing.statement.who);
+        let text = |text: Option<&str>| typed_literal(&text.into(), &PgType::Text);
         let now = |kind: PgType| {
-            self.convert(literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind)
+            self.coerce(typed_literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind)
         };
         let answer = match (name, arguments) {
             ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {
-                literal(&scene.began.1.into(), &PgType::Timestamptz)
+                typed_literal(&scene.began.1.into(), &PgType::Timestamptz)
             }
-            ("current_timestamp", [decimals]) => {
-                self.function("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()])
-            }
+            ("current_timestamp", [decimals]) => self
+                .call_function("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()]),
             ("localtimestamp", []) => now(PgType::Timestamp),
             ("current_date", []) => now(PgType::Date),
             ("localtime", []) => now(PgType::Time),
-            ("age", [then]) => self.function(name, vec![now(PgType::Date)?, then.clone()]),
+            ("age", [then]) => self.call_function(name, vec![now(PgType::Date)?, then.clone()]),
             ("session_user" | "current_user" | "current_role" | "user", []) => {
                 text(Some(&who.user))
             }
             ("session_scope", []) => text(who.scope.as_deref()),
             ("current_database" | "current_catalog", []) => {
                 if who.database != DATABASE {
-                    self.note("current_database", &who.database);
+                    self.record_setting_read("current_database", &who.database);
                 }
                 text(Some(&who.database))
             }
             ("pg_backend_pid", []) => Ok(lit(who.session)),
-            ("pg_typeof", [value]) => text(Some(&self.kind(value)?.to_string())),
-            ("pg_setting_names", []) => literal(
+            ("pg_typeof", [value]) => text(Some(&self.type_of(value)?.to_string())),
+            ("pg_setting_names", []) => typed_literal(
                 &scene.settings.iter().map(|(name, _)| name.as_str()).collect(),
-                &PgType::Text.list(),
+                &PgType::Text.array_type(),
             ),
-            ("current_setting", [name]) => self.setting(name, false),
-            ("current_setting", [name, may_miss]) => self.setting(
+            ("current_setting", [name]) => self.plan_current_setting(name, false),
+            ("current_setting", [name, may_miss]) => self.plan_current_setting(
                 name,
-                self.constant(&self.truth(may_miss.clone())?)?
+                self.constant_value(&self.coerce_to_bool(may_miss.clone())?)?
                     .is_some_and(|may_miss| may_miss.int() != 0),
             ),
-            ("set_config", [name, value, is_local]) => self.set(name, value, is_local),
-            ("parameter of", [name]) => self.parameter(said(name)),
+            ("set_config", [name, value, is_local]) => self.plan_set_config(name, value, is_local),
+            ("parameter of", [name]) => self.resolve_parameter(literal_text(name)),
             _ => return Ok(None),
         };
         answer.map(Some)
@@ -66,17 +69,18 @@ impl ExprContext<'_> {
 
     /// Notes a client-supplied value that the statement reads, so that it is recorded with the
     /// query.
-    fn note(self, name: &str, value: &str) {
+    fn record_setting_read(self, name: &str, value: &str) {
         self.typing.settings.lock().insert(name.to_owned(), value.to_owned());
     }
 
-    fn setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
-        let (all, name) = (&self.typing.scene.settings, self.convert(name.clone(), &PgType::Text)?);
-        let Some(name) = self.text(&name)? else {
-            all.iter().for_each(|(name, value)| self.note(name, value));
+    fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
+        let (all, name) =
+            (&self.typing.statement.settings, self.coerce(name.clone(), &PgType::Text)?);
+        let Some(name) = self.constant_text(&name)? else {
+            all.iter().for_each(|(name, value)| self.record_setting_read(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
-            return self.case(
-                [self.function("lower", vec![name])?]
+            return self.build_case(
+                [self.call_function("lower", vec![name])?]
                     .into_iter()
                     .chain(each)
                     .chain([Expr::default()])
@@ -85,21 +89,21 @@ impl ExprContext<'_> {
             );
         };
         let found = all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
-        match found.inspect(|(name, value)| self.note(name, value)) {
-            None if !may_miss => Err(fault(
+        match found.inspect(|(name, value)| self.record_setting_read(name, value)) {
+            None if !may_miss => Err(pg_error(
                 UNDEFINED_OBJECT,
-                format!("unrecognized configuration parameter {}", quoted(&name)),
+                format!("unrecognized configuration parameter {}", quote_value(&name)),
             )),
-            found => literal(&found.map(|(_, value)| value.as_str()).into(), &PgType::Text),
+            found => typed_literal(&found.map(|(_, value)| value.as_str()).into(), &PgType::Text),
         }
     }
 
     /// Plans `set_config`. The change is applied once, before the first row, so the query must have
     /// exactly one row.
-    fn set(self, name: &Expr, value: &Expr, is_local: &Expr) -> Result<Expr> {
+    fn plan_set_config(self, name: &Expr, value: &Expr, is_local: &Expr) -> Result<Expr> {
         let constant = |expr: &Expr, kind| {
             let value = self
-                .constant(&self.convert(expr.clone(), &kind)?)?
+                .constant_value(&self.coerce(expr.clone(), &kind)?)?
                 .filter(|_| self.schema.fields().is_empty());
             value.ok_or_else(|| {
                 unsupported("set_config with non-constant arguments, or in a query that reads a table; write SET")
@@ -116,11 +120,11 @@ impl ExprContext<'_> {
             is_local: is_local.int() != 0,
         };
         self.typing.changes.lock().push(change);
-        literal(&value, &PgType::Text)
+        typed_literal(&value, &PgType::Text)
     }
 
-    fn parameter(self, name: &str) -> Result<Expr> {
-        let (at, mut all) = (place_of(name)?, self.typing.parameters.lock());
+    fn resolve_parameter(self, name: &str) -> Result<Expr> {
+        let (at, mut all) = (parameter_index(name)?, self.typing.parameters.lock());
         if all.len() <= at {
             all.resize(at + 1, QueryParameter { kind: PgType::Unknown, value: PgValue::Null });
         }
@@ -131,19 +135,19 @@ impl ExprContext<'_> {
             QueryParameter { kind, value } => {
                 // A long value counts by its size, because each use duplicates it.
                 (0..value.items().len() + value.bytes().len() / 64)
-                    .try_for_each(|_| self.typing.count().map(drop))?;
-                literal(value, kind)
+                    .try_for_each(|_| self.typing.charge_copied_node().map(drop))?;
+                typed_literal(value, kind)
             }
         }
     }
 
     /// Sets a parameter's type from its context, unless the type is already known.
-    pub(super) fn expect(self, name: &str, kind: &PgType) -> Result<()> {
+    pub(super) fn infer_parameter_type(self, name: &str, kind: &PgType) -> Result<()> {
         if let Some(parameter) = self
             .typing
             .parameters
             .lock()
-            .get_mut(place_of(name)?)
+            .get_mut(parameter_index(name)?)
             .filter(|it| it.kind == PgType::Unknown)
         {
             parameter.kind = kind.clone();
@@ -153,12 +157,12 @@ impl ExprContext<'_> {
 }
 
 /// Returns the 0-based index of a parameter such as `$1`.
-fn place_of(name: &str) -> Result<usize> {
+fn parameter_index(name: &str) -> Result<usize> {
     let number = name
         .strip_prefix('$')
         .and_then(|number| number.parse::<usize>().ok())
         .filter(|number| (1..=PARAMETERS_MAX).contains(number));
     number
         .map(|number| number - 1)
-        .ok_or_else(|| fault(SqlState("42P02"), format!("there is no parameter {name}")))
+        .ok_or_else(|| pg_error(SqlState("42P02"), format!("there is no parameter {name}")))
 }

@@ -17,9 +17,9 @@ use datafusion::sql::sqlparser::ast::{SetExpr, SetOperator, SetQuantifier, Table
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::{TypeResolver, coercion};
-use crate::error::{fault, unsupported};
+use crate::error::{pg_error, unsupported};
 use crate::values::PgType;
-use crate::{MARK, has, optimizer, subqueries, syntax};
+use crate::{MARK, any_subexpr, optimizer, subqueries, syntax};
 
 impl RelationPlanner for TypeResolver {
     fn plan_relation(
@@ -35,7 +35,7 @@ impl RelationPlanner for TypeResolver {
             TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
             {
-                self.rows(*subquery.body, context)?
+                self.plan_set_expr(*subquery.body, context)?
             }
             // Every table in `FROM` has an alias. With the alias removed, the table comes back here
             // once and is left to DataFusion.
@@ -45,7 +45,7 @@ impl RelationPlanner for TypeResolver {
         // DataFusion already uses functional dependencies while it plans aggregates and windows.
         let plan = match plan.schema().functional_dependencies().is_empty() {
             true => plan,
-            false => plan.transform_up(optimizer::forget_keys)?.data,
+            false => plan.transform_up(optimizer::clear_functional_deps)?.data,
         };
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
@@ -53,7 +53,7 @@ impl RelationPlanner for TypeResolver {
 
 /// Returns column `at` of a plan. If the column is a literal, which may still be untyped, returns
 /// the literal itself.
-fn column(plan: &LogicalPlan, at: usize) -> Expr {
+fn column_or_literal(plan: &LogicalPlan, at: usize) -> Expr {
     match plan {
         LogicalPlan::Projection(all) if all.expr[at].clone().unalias().as_literal().is_some() => {
             all.expr[at].clone().unalias()
@@ -63,7 +63,7 @@ fn column(plan: &LogicalPlan, at: usize) -> Expr {
 }
 
 impl TypeResolver {
-    fn rows(
+    fn plan_set_expr(
         &self,
         mut body: SetExpr,
         context: &mut dyn RelationPlannerContext,
@@ -75,22 +75,22 @@ impl TypeResolver {
             body = *left;
         }
         let mut plan = match body {
-            SetExpr::Values(values) => self.values(values, context)?,
-            other => context.plan(syntax::derived(syntax::of_body(other), None))?,
+            SetExpr::Values(values) => self.plan_values(values, context)?,
+            other => context.plan(syntax::derived_table(syntax::query_from_body(other), None))?,
         };
         while let Some((how, next)) = later.pop() {
-            let mut all = vec![plan, self.rows(next, context)?];
+            let mut all = vec![plan, self.plan_set_expr(next, context)?];
             while let Some((_, next)) =
                 later.pop_if(|(its, _)| *its == how && how.0 == SetOperator::Union)
             {
-                all.push(self.rows(next, context)?);
+                all.push(self.plan_set_expr(next, context)?);
             }
-            plan = combined(how, self.alike(all)?)?;
+            plan = apply_set_operator(how, self.unify_column_types(all)?)?;
         }
         Ok(plan)
     }
 
-    fn values(
+    fn plan_values(
         &self,
         values: Values,
         context: &mut dyn RelationPlannerContext,
@@ -100,22 +100,26 @@ impl TypeResolver {
             vec![Vec::new(); values.rows.first().map_or(0, |row| row.content.len())];
         for row in values.rows {
             if row.content.len() != columns.len() {
-                return Err(fault(SYNTAX_ERROR, "VALUES lists must all be the same length"));
+                return Err(pg_error(SYNTAX_ERROR, "VALUES lists must all be the same length"));
             }
             for (column, value) in columns.iter_mut().zip(row.content) {
-                column.push(self.at(&schema).argument(context.sql_to_expr(value, &schema)?));
+                column.push(
+                    self.context_for(&schema)
+                        .narrow_int_literal(context.sql_to_expr(value, &schema)?),
+                );
             }
         }
         let mut columns = columns
             .into_iter()
-            .map(|column| Ok(self.at(&schema).unify(column)?.into_iter()))
+            .map(|column| Ok(self.context_for(&schema).unify_types(column)?.into_iter()))
             .collect::<Result<Vec<_>>>()?;
         let rows: Vec<Vec<Expr>> =
             (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
         let is_open = |part: &Expr| {
-            subqueries::of(part).is_some() || matches!(part, Expr::OuterReferenceColumn(..))
+            subqueries::as_subquery(part).is_some()
+                || matches!(part, Expr::OuterReferenceColumn(..))
         };
-        if !rows.iter().flatten().any(|value| has(value, is_open)) {
+        if !rows.iter().flatten().any(|value| any_subexpr(value, is_open)) {
             return LogicalPlanBuilder::values(rows)?.build();
         }
         // DataFusion allows only constants in `VALUES`, so each row becomes a query.
@@ -130,7 +134,7 @@ impl TypeResolver {
         let all = if count == 1 {
             all.remove(0)
         } else {
-            combined((SetOperator::Union, SetQuantifier::All), all)?
+            apply_set_operator((SetOperator::Union, SetQuantifier::All), all)?
         };
         LogicalPlanBuilder::from(all)
             .sort_by([ident(&number)])?
@@ -139,7 +143,7 @@ impl TypeResolver {
     }
 
     /// Projects all plans to common column types and to the column names of the first plan.
-    fn alike(&self, all: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
+    fn unify_column_types(&self, all: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
         let names: Vec<String> = all
             .iter()
             .take(1)
@@ -147,7 +151,7 @@ impl TypeResolver {
             .map(|field| field.name().clone())
             .collect();
         if all.iter().any(|plan| plan.schema().fields().len() != names.len()) {
-            return Err(fault(
+            return Err(pg_error(
                 SYNTAX_ERROR,
                 "each query of a UNION, INTERSECT or EXCEPT must have the same number of columns",
             ));
@@ -157,23 +161,23 @@ impl TypeResolver {
             let kinds = |columns: &[Expr]| {
                 all.iter()
                     .zip(columns)
-                    .map(|(plan, column)| self.at(plan.schema()).kind(column))
+                    .map(|(plan, column)| self.context_for(plan.schema()).type_of(column))
                     .collect::<Result<Vec<_>>>()
             };
-            let columns: Vec<Expr> = all.iter().map(|plan| column(plan, at)).collect();
-            let kind = coercion::common(kinds(&columns)?)?;
+            let columns: Vec<Expr> = all.iter().map(|plan| column_or_literal(plan, at)).collect();
+            let kind = coercion::common_type(kinds(&columns)?)?;
             let columns = all
                 .iter()
                 .zip(columns)
-                .map(|(plan, column)| self.at(plan.schema()).convert(column, &kind))
+                .map(|(plan, column)| self.context_for(plan.schema()).coerce(column, &kind))
                 .collect::<Result<Vec<_>>>()?;
-            let kind = coercion::common(kinds(&columns)?)?;
+            let kind = coercion::common_type(kinds(&columns)?)?;
             for (items, column) in items.iter_mut().zip(columns) {
                 items.push(
-                    if kind.item().unwrap_or(&kind) == &PgType::Record {
+                    if kind.element_type().unwrap_or(&kind) == &PgType::Record {
                         column
                     } else {
-                        cast(column, kind.arrow())
+                        cast(column, kind.to_arrow())
                     }
                     .alias(name),
                 );
@@ -186,7 +190,7 @@ impl TypeResolver {
     }
 }
 
-fn combined(
+fn apply_set_operator(
     (operator, quantifier): (SetOperator, SetQuantifier),
     mut all: Vec<LogicalPlan>,
 ) -> Result<LogicalPlan> {

@@ -5,11 +5,11 @@ use datafusion::error::Result;
 
 use super::time::DAY;
 use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
-use crate::error::{INVALID_BINARY, fault, unsupported};
+use crate::error::{INVALID_BINARY, pg_error, unsupported};
 
 /// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
 const EPOCH_DAYS: i64 = 10_957;
-/// The sign field of a negative `numeric`.
+/// The sign field of a negative `read_numeric`.
 const NEGATIVE: u16 = 0x4000;
 /// The version byte that starts a `jsonb` value.
 const JSONB_VERSION: u8 = 1;
@@ -17,7 +17,7 @@ const JSONB_VERSION: u8 = 1;
 const NULL: i32 = -1;
 
 /// Appends a length-prefixed value, as used in rows and arrays. `body` writes the value itself.
-pub fn framed(
+pub fn write_length_prefixed(
     value: &PgValue<'_>,
     out: &mut BytesMut,
     body: impl FnOnce(&mut BytesMut) -> Result<()>,
@@ -39,7 +39,7 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
         PgType::Int2 => out.put_i16(value.int() as i16),
         PgType::Int4 | PgType::Oid => out.put_i32(value.int() as i32),
         PgType::Int8 | PgType::Time => out.put_i64(value.int()),
-        PgType::Numeric(_) => write_numeric(text::shown(value.numeric()), out),
+        PgType::Numeric(_) => write_numeric(text::trim_quotient_zeros(value.numeric()), out),
         PgType::Float4 => out.put_f32(value.float() as f32),
         PgType::Float8 => out.put_f64(value.float()),
         PgType::Unknown | PgType::Text | PgType::Json | PgType::Bytea => {
@@ -56,18 +56,22 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
             out.put_i32(days);
             out.put_i32(months);
         }
-        PgType::List(of) if **of == PgType::Record => write(value, &PgType::Text.list(), out)?,
-        PgType::List(of) if of.item().is_none() => {
+        PgType::List(of) if **of == PgType::Record => {
+            write(value, &PgType::Text.array_type(), out)?
+        }
+        PgType::List(of) if of.element_type().is_none() => {
             let items = value.items();
             out.put_i32((!items.is_empty()).into());
             out.put_i32(items.iter().any(PgValue::is_null).into());
-            out.put_u32(of.wire().oid());
+            out.put_u32(of.to_wire().oid());
             if !items.is_empty() {
                 // The element count and the lower bound.
                 out.put_i32(items.len() as i32);
                 out.put_i32(1);
             }
-            items.iter().try_for_each(|item| framed(item, out, |out| write(item, of, out)))?;
+            items.iter().try_for_each(|item| {
+                write_length_prefixed(item, out, |out| write(item, of, out))
+            })?;
         }
         PgType::Record | PgType::List(_) => {
             return Err(unsupported(format!("{kind} in the binary format; cast it to text")));
@@ -76,7 +80,7 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
     Ok(())
 }
 
-/// Writes a `numeric` in groups of four digits, aligned at the decimal point.
+/// Writes a `read_numeric` in groups of four digits, aligned at the decimal point.
 fn write_numeric(number: Decimal, out: &mut BytesMut) {
     let (scale, filled) =
         (usize::from(number.scale), usize::from(number.scale).next_multiple_of(4));
@@ -98,32 +102,32 @@ pub fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
     let value = match kind {
         PgType::Bytea => return Ok(bytes.into()),
         PgType::Unknown | PgType::Text | PgType::Json => {
-            return text::read(utf8(bytes)?, kind, PgTimeZone::UTC, None);
+            return text::parse(decode_utf8(bytes)?, kind, PgTimeZone::UTC, None);
         }
         PgType::Jsonb if bytes.first() == Some(&JSONB_VERSION) => {
-            return text::read(utf8(&bytes[1..])?, kind, PgTimeZone::UTC, None);
+            return text::parse(decode_utf8(&bytes[1..])?, kind, PgTimeZone::UTC, None);
         }
-        PgType::Numeric(_) => numeric(&mut bytes).transpose()?.map(PgValue::from),
-        PgType::List(of) => list(&mut bytes, of).transpose()?,
-        _ => fixed(&mut bytes, kind),
+        PgType::Numeric(_) => read_numeric(&mut bytes).transpose()?.map(PgValue::from),
+        PgType::List(of) => read_array(&mut bytes, of).transpose()?,
+        _ => read_fixed_width(&mut bytes, kind),
     };
     value.filter(|_| bytes.is_empty()).ok_or_else(|| {
-        fault(INVALID_BINARY, format!("incorrect binary data format for type {kind}"))
+        pg_error(INVALID_BINARY, format!("incorrect binary data format for type {kind}"))
     })
 }
 
 /// Decodes a string from the client. Rejects invalid UTF-8 and NUL bytes.
-pub fn utf8(bytes: &[u8]) -> Result<&str> {
+pub fn decode_utf8(bytes: &[u8]) -> Result<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     text.ok_or_else(|| {
-        fault(
+        pg_error(
             writ_model::sqlstate::SqlState("22021"),
             "invalid byte sequence for encoding \"UTF8\"",
         )
     })
 }
 
-fn fixed(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
+fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
     Some(match kind {
         PgType::Bool => (bytes.try_get_u8().ok()? != 0).into(),
         PgType::Int2 => i32::from(bytes.try_get_i16().ok()?).into(),
@@ -149,23 +153,23 @@ fn fixed(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
     })
 }
 
-fn numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
+fn read_numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
     let (count, weight) = (bytes.try_get_u16().ok()?, bytes.try_get_i16().ok()?);
     let (sign, scale) = (bytes.try_get_u16().ok()?, bytes.try_get_u16().ok()?);
     if ![0, NEGATIVE].contains(&sign) {
-        return Some(Decimal::read("NaN"));
+        return Some(Decimal::parse("NaN"));
     }
     let group =
         |_| Some(format!("{:04}", bytes.try_get_u16().ok().filter(|group| *group < 10_000)?));
     let digits: String = (0..count).map(group).collect::<Option<_>>()?;
     let exponent = 4 * (i32::from(weight) + 1 - i32::from(count));
     let read =
-        Decimal::read(&format!("{}0{digits}e{exponent}", if sign == NEGATIVE { "-" } else { "" }));
+        Decimal::parse(&format!("{}0{digits}e{exponent}", if sign == NEGATIVE { "-" } else { "" }));
     let scale = u8::try_from(scale).ok().filter(|scale| *scale <= super::decimal::DIGITS_MAX)?;
-    Some(read.and_then(|number| number.scaled(scale)))
+    Some(read.and_then(|number| number.rescale(scale)))
 }
 
-fn list<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b>>> {
+fn read_array<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b>>> {
     let (dimensions, _has_null, _oid) =
         (bytes.try_get_i32().ok()?, bytes.try_get_i32().ok()?, bytes.try_get_u32().ok()?);
     let count = match dimensions {

@@ -4,7 +4,7 @@ use datafusion::error::Result;
 
 use super::time::DAY;
 use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
-use crate::error::{OUT_OF_RANGE, fault};
+use crate::error::{OUT_OF_RANGE, pg_error};
 
 /// Returns true if there is a cast from `from` to `to`.
 pub(crate) fn exists(from: &PgType, to: &PgType) -> bool {
@@ -32,26 +32,26 @@ pub(crate) fn cast<'v>(
     now: Option<i64>,
 ) -> Result<PgValue<'v>> {
     use PgType as K;
-    let too_large = || fault(OUT_OF_RANGE, format!("{to} out of range"));
+    let too_large = || pg_error(OUT_OF_RANGE, format!("{to} out of range"));
     Ok(match (value, from, to) {
         (PgValue::Null, ..) => PgValue::Null,
         (PgValue::List(items), K::List(from), K::List(to)) => {
             items.iter().map(|item| cast(item, from, to, zone, now)).collect::<Result<_>>()?
         }
-        _ if from.is_like(to) => value.clone(),
+        _ if from.eq_ignoring_scale(to) => value.clone(),
         (PgValue::Bool(truth), _, K::Text) => truth.to_string().into(),
-        (_, _, K::Text) => text::write(value, from, zone)?.into(),
+        (_, _, K::Text) => text::format(value, from, zone)?.into(),
         (PgValue::Text(json), K::Jsonb, _) if to.is_integer() => {
-            cast(&Decimal::read(json)?.into(), &K::NUMERIC, to, zone, now)?.owned()
+            cast(&Decimal::parse(json)?.into(), &K::NUMERIC, to, zone, now)?.into_owned()
         }
-        (PgValue::Text(said), ..) => text::read(said, to, zone, now)?,
+        (PgValue::Text(said), ..) => text::parse(said, to, zone, now)?,
         (_, _, K::Bool) => (value.int() != 0).into(),
         (_, _, K::Float4 | K::Float8) => value.float().into(),
         (PgValue::Float(number), K::Float4, K::Numeric(_)) => {
-            Decimal::of_float(*number, f32::DIGITS)?.into()
+            Decimal::from_float(*number, f32::DIGITS)?.into()
         }
         (PgValue::Float(number), _, K::Numeric(_)) => {
-            Decimal::of_float(*number, f64::DIGITS)?.into()
+            Decimal::from_float(*number, f64::DIGITS)?.into()
         }
         (_, _, K::Numeric(_)) => value.numeric().into(),
         (PgValue::Float(number), ..) => {
@@ -60,21 +60,21 @@ pub(crate) fn cast<'v>(
             (whole.ok_or_else(too_large)? as i64).into()
         }
         (PgValue::Numeric(number), ..) => {
-            i64::try_from(number.scaled(0)?.digits).map_err(|_| too_large())?.into()
+            i64::try_from(number.rescale(0)?.digits).map_err(|_| too_large())?.into()
         }
         _ if to.is_integer() => value.int().into(),
         (_, _, K::Interval) => PgInterval { micros: value.int(), ..PgInterval::default() }.into(),
         _ => {
             let local = match from {
                 K::Date => value.int().saturating_mul(DAY),
-                K::Timestamptz => zone.local(value.int()),
+                K::Timestamptz => zone.to_local(value.int()),
                 K::Interval => value.interval().micros,
                 _ => value.int(),
             };
             PgValue::Int(match to {
                 K::Date => local.div_euclid(DAY),
                 K::Time => local.rem_euclid(DAY),
-                K::Timestamptz => zone.moment(local),
+                K::Timestamptz => zone.to_utc(local),
                 _ => local,
             })
         }

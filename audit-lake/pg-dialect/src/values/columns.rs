@@ -14,7 +14,7 @@ use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNano};
 use datafusion::error::Result;
 
 use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text, time};
-use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
+use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, pg_error};
 
 /// The maximum number of elements in an array value that is read.
 const ITEMS_MAX: usize = 1_000_000;
@@ -46,9 +46,9 @@ enum TypedColumn {
 impl ValueReader {
     /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
     /// in them.
-    pub fn of(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
-        let kind = PgType::of(array.data_type());
-        let own = || cast(array, &kind.arrow());
+    pub fn from_array(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
+        let kind = PgType::from_arrow(array.data_type());
+        let own = || cast(array, &kind.to_arrow());
         let values = match &kind {
             PgType::Bool => TypedColumn::Bool(own()?.as_boolean().clone()),
             PgType::Numeric(scale) => TypedColumn::Numeric(own()?.as_primitive().clone(), *scale),
@@ -68,11 +68,15 @@ impl ValueReader {
                     _ => Arc::clone(array),
                 };
                 let list = list.as_list::<i32>();
-                TypedColumn::List(list.offsets().clone(), Box::new(Self::of(list.values(), zone)?))
+                TypedColumn::List(
+                    list.offsets().clone(),
+                    Box::new(Self::from_array(list.values(), zone)?),
+                )
             }
             PgType::Record => {
-                let field =
-                    |field: &ArrayRef| Ok((PgType::of(field.data_type()), Self::of(field, zone)?));
+                let field = |field: &ArrayRef| {
+                    Ok((PgType::from_arrow(field.data_type()), Self::from_array(field, zone)?))
+                };
                 TypedColumn::Record(
                     array.as_struct().columns().iter().map(field).collect::<Result<_>>()?,
                     zone,
@@ -108,13 +112,13 @@ impl ValueReader {
                         "an array has {} elements, but the maximum is {ITEMS_MAX}; return them as rows instead",
                         rows.len()
                     );
-                    return Err(fault(OUT_OF_MEMORY, text));
+                    return Err(pg_error(OUT_OF_MEMORY, text));
                 }
                 rows.map(|row| items.get(row)).collect::<Result<_>>()?
             }
             TypedColumn::Record(fields, zone) => {
                 let fields = fields.iter().map(|(kind, field)| Ok((kind, field.get(row)?)));
-                text::record(&fields.collect::<Result<Vec<_>>>()?, *zone)?.into()
+                text::format_record(&fields.collect::<Result<Vec<_>>>()?, *zone)?.into()
             }
         })
     }
@@ -145,7 +149,7 @@ impl ValueWriter {
             PgType::Unknown => TypedBuilder::Null(0),
             PgType::Bool => TypedBuilder::Bool(BooleanBuilder::with_capacity(rows)),
             PgType::Numeric(_) => TypedBuilder::Numeric(
-                Decimal128Builder::with_capacity(rows).with_data_type(kind.arrow()),
+                Decimal128Builder::with_capacity(rows).with_data_type(kind.to_arrow()),
             ),
             PgType::Float4 | PgType::Float8 => {
                 TypedBuilder::Float(Float64Builder::with_capacity(rows))
@@ -174,16 +178,16 @@ impl ValueWriter {
         match &mut self.values {
             TypedBuilder::Null(rows) => *rows += 1,
             TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
-            TypedBuilder::Int(all) => {
-                all.append_option(given.map(|value| whole(value.int(), kind)).transpose()?)
-            }
+            TypedBuilder::Int(all) => all
+                .append_option(given.map(|value| check_int_range(value.int(), kind)).transpose()?),
             TypedBuilder::Numeric(all) => {
-                let scaled = given.map(|value| value.numeric().scaled(kind.scale())).transpose()?;
+                let scaled =
+                    given.map(|value| value.numeric().rescale(kind.scale())).transpose()?;
                 all.append_option(scaled.map(|number| number.digits));
             }
-            TypedBuilder::Float(all) => {
-                all.append_option(given.map(|value| float(value.float(), kind)).transpose()?)
-            }
+            TypedBuilder::Float(all) => all.append_option(
+                given.map(|value| check_float_range(value.float(), kind)).transpose()?,
+            ),
             TypedBuilder::Text(all) => all.append_option(given.map(PgValue::text)),
             TypedBuilder::Bytes(all) => all.append_option(given.map(PgValue::bytes)),
             TypedBuilder::Interval(all) => {
@@ -223,27 +227,27 @@ impl ValueWriter {
                 Arc::new(ListArray::try_new(field, offsets, items, Some(nulls))?)
             }
         };
-        cast(&array, &self.kind.arrow())
+        cast(&array, &self.kind.to_arrow())
     }
 }
 
-fn whole(number: i64, kind: &PgType) -> Result<i64> {
+fn check_int_range(number: i64, kind: &PgType) -> Result<i64> {
     let fits = match kind {
         PgType::Int2 => i16::try_from(number).is_ok(),
         PgType::Int4 => i32::try_from(number).is_ok(),
         PgType::Oid => u32::try_from(number).is_ok(),
-        PgType::Date => return time::checked(number.saturating_mul(time::DAY)).map(|_| number),
-        PgType::Timestamp | PgType::Timestamptz => return time::checked(number),
+        PgType::Date => return time::check_range(number.saturating_mul(time::DAY)).map(|_| number),
+        PgType::Timestamp | PgType::Timestamptz => return time::check_range(number),
         _ => true,
     };
-    if fits { Ok(number) } else { Err(fault(OUT_OF_RANGE, format!("{kind} out of range"))) }
+    if fits { Ok(number) } else { Err(pg_error(OUT_OF_RANGE, format!("{kind} out of range"))) }
 }
 
-fn float(number: f64, kind: &PgType) -> Result<f64> {
+fn check_float_range(number: f64, kind: &PgType) -> Result<f64> {
     let short = number as f32;
     let is_lost = short.is_infinite() != number.is_infinite() || (short == 0.0) != (number == 0.0);
     if *kind == PgType::Float4 && is_lost {
-        return Err(fault(OUT_OF_RANGE, "value out of range for type real"));
+        return Err(pg_error(OUT_OF_RANGE, "value out of range for type real"));
     }
     Ok(number)
 }

@@ -6,7 +6,9 @@ use std::fmt;
 use datafusion::arrow::datatypes::i256;
 use datafusion::error::{DataFusionError, Result};
 
-use crate::error::{DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::error::{
+    DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_value, unsupported,
+};
 
 /// The maximum number of digits, before and after the decimal point together.
 pub(crate) const DIGITS_MAX: u8 = 38;
@@ -31,8 +33,8 @@ pub(crate) enum RoundingRule {
     Down,
 }
 
-fn overflow() -> DataFusionError {
-    fault(
+fn overflow_error() -> DataFusionError {
+    pg_error(
         OUT_OF_RANGE,
         format!(
             "numeric value out of range: the lake's numbers have at most {DIGITS_MAX} digits; cast to double precision"
@@ -40,16 +42,17 @@ fn overflow() -> DataFusionError {
     )
 }
 
-pub(crate) fn by_zero() -> DataFusionError {
-    fault(DIVISION_BY_ZERO, "division by zero")
+pub(crate) fn division_by_zero() -> DataFusionError {
+    pg_error(DIVISION_BY_ZERO, "division by zero")
 }
 
-fn ten(power: u32) -> Result<i256> {
-    i256::from_i128(10).checked_pow(power).ok_or_else(overflow)
+fn power_of_ten(power: u32) -> Result<i256> {
+    i256::from_i128(10).checked_pow(power).ok_or_else(overflow_error)
 }
 
-fn divided(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
-    let (whole, rest) = (number.checked_div(by).ok_or_else(by_zero)?, number.wrapping_rem(by));
+fn divide_rounded(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
+    let (whole, rest) =
+        (number.checked_div(by).ok_or_else(division_by_zero)?, number.wrapping_rem(by));
     let sign = number.signum().wrapping_mul(by.signum());
     let is_away = match rounding {
         RoundingRule::Nearest => {
@@ -64,39 +67,52 @@ fn divided(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
 
 impl Decimal {
     /// Rounds `digits` from the scale `scale`, which may be negative, to the scale `to`.
-    fn of(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
+    fn from_wide_digits(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
         let shift = i64::from(to) - scale;
         let power = u32::try_from(shift.unsigned_abs()).unwrap_or(u32::MAX);
         let digits = match shift.cmp(&0) {
             Ordering::Equal => digits,
-            Ordering::Greater => digits.checked_mul(ten(power)?).ok_or_else(overflow)?,
-            Ordering::Less => {
-                divided(digits, ten(power.min(2 * u32::from(DIGITS_MAX)))?, rounding)?
+            Ordering::Greater => {
+                digits.checked_mul(power_of_ten(power)?).ok_or_else(overflow_error)?
             }
+            Ordering::Less => divide_rounded(
+                digits,
+                power_of_ten(power.min(2 * u32::from(DIGITS_MAX)))?,
+                rounding,
+            )?,
         };
         let fits = |digits: &i128| digits.unsigned_abs() < 10_u128.pow(DIGITS_MAX.into());
-        Ok(Self { digits: digits.to_i128().filter(fits).ok_or_else(overflow)?, scale: to })
+        Ok(Self { digits: digits.to_i128().filter(fits).ok_or_else(overflow_error)?, scale: to })
     }
 
-    fn wide(self, scale: u8) -> i256 {
+    fn digits_at_scale(self, scale: u8) -> i256 {
         let more = 10_i128.pow(scale.saturating_sub(self.scale).into());
         i256::from_i128(self.digits).wrapping_mul(i256::from_i128(more))
     }
 
     /// Converts to the scale `to`, rounding to the nearest value.
-    pub(crate) fn scaled(self, to: u8) -> Result<Self> {
+    pub(crate) fn rescale(self, to: u8) -> Result<Self> {
         if to == self.scale {
             return Ok(self);
         }
-        Self::of(i256::from_i128(self.digits), self.scale.into(), to, RoundingRule::Nearest)
+        Self::from_wide_digits(
+            i256::from_i128(self.digits),
+            self.scale.into(),
+            to,
+            RoundingRule::Nearest,
+        )
     }
 
     /// Rounds to `decimals` places. A negative count rounds to tens, hundreds and so on.
-    pub(crate) fn rounded(self, decimals: i64, rounding: RoundingRule) -> Result<Self> {
+    pub(crate) fn round_to(self, decimals: i64, rounding: RoundingRule) -> Result<Self> {
         let decimals = decimals.clamp(-i64::from(DIGITS_MAX), self.scale.into());
-        let kept =
-            Self::of(i256::from_i128(self.digits), i64::from(self.scale) - decimals, 0, rounding)?;
-        Self::of(
+        let kept = Self::from_wide_digits(
+            i256::from_i128(self.digits),
+            i64::from(self.scale) - decimals,
+            0,
+            rounding,
+        )?;
+        Self::from_wide_digits(
             i256::from_i128(kept.digits),
             decimals,
             u8::try_from(decimals).unwrap_or(0),
@@ -105,52 +121,68 @@ impl Decimal {
     }
 
     /// Removes trailing fractional zeros.
-    pub(crate) fn trimmed(mut self) -> Self {
+    pub(crate) fn trim_zeros(mut self) -> Self {
         while self.scale > 0 && self.digits % 10 == 0 {
             self = Self { digits: self.digits / 10, scale: self.scale - 1 };
         }
         self
     }
 
-    pub(crate) fn negated(self) -> Self {
+    pub(crate) fn negate(self) -> Self {
         Self { digits: -self.digits, ..self }
     }
 
-    pub(crate) fn plus(self, other: Self) -> Result<Self> {
+    pub(crate) fn try_add(self, other: Self) -> Result<Self> {
         let scale = self.scale.max(other.scale);
-        Self::of(
-            self.wide(scale).wrapping_add(other.wide(scale)),
+        Self::from_wide_digits(
+            self.digits_at_scale(scale).wrapping_add(other.digits_at_scale(scale)),
             scale.into(),
             scale,
             RoundingRule::Nearest,
         )
     }
 
-    pub(crate) fn times(self, other: Self, scale: u8) -> Result<Self> {
-        let product = self.wide(0).wrapping_mul(other.wide(0));
-        Self::of(product, (self.scale + other.scale).into(), scale, RoundingRule::Nearest)
+    pub(crate) fn try_mul(self, other: Self, scale: u8) -> Result<Self> {
+        let product = self.digits_at_scale(0).wrapping_mul(other.digits_at_scale(0));
+        Self::from_wide_digits(
+            product,
+            (self.scale + other.scale).into(),
+            scale,
+            RoundingRule::Nearest,
+        )
     }
 
-    pub(crate) fn over(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
-        let (one, other) = (self.trimmed(), other.trimmed());
+    pub(crate) fn try_div(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
+        let (one, other) = (self.trim_zeros(), other.trim_zeros());
         let both = one.scale.max(other.scale);
-        let number = one.wide(both).checked_mul(ten(scale.into())?).ok_or_else(overflow)?;
-        Self::of(divided(number, other.wide(both), rounding)?, scale.into(), scale, rounding)
+        let number = one
+            .digits_at_scale(both)
+            .checked_mul(power_of_ten(scale.into())?)
+            .ok_or_else(overflow_error)?;
+        Self::from_wide_digits(
+            divide_rounded(number, other.digits_at_scale(both), rounding)?,
+            scale.into(),
+            scale,
+            rounding,
+        )
     }
 
     pub(crate) fn modulo(self, other: Self) -> Result<Self> {
         let scale = self.scale.max(other.scale);
-        let rest = self.wide(scale).checked_rem(other.wide(scale)).ok_or_else(by_zero)?;
-        Self::of(rest, scale.into(), scale, RoundingRule::Nearest)
+        let rest = self
+            .digits_at_scale(scale)
+            .checked_rem(other.digits_at_scale(scale))
+            .ok_or_else(division_by_zero)?;
+        Self::from_wide_digits(rest, scale.into(), scale, RoundingRule::Nearest)
     }
 
     pub(crate) fn compare(self, other: Self) -> Ordering {
         let scale = self.scale.max(other.scale);
-        self.wide(scale).cmp(&other.wide(scale))
+        self.digits_at_scale(scale).cmp(&other.digits_at_scale(scale))
     }
 
     /// Returns the nearest `f64`.
-    pub(crate) fn float(self) -> f64 {
+    pub(crate) fn to_f64(self) -> f64 {
         // Both operands are exact, so the quotient is correctly rounded.
         if self.digits.unsigned_abs() < 1 << f64::MANTISSA_DIGITS && self.scale <= 22 {
             return self.digits as f64 / 10_f64.powi(self.scale.into());
@@ -159,19 +191,23 @@ impl Decimal {
     }
 
     /// Converts a float, keeping `digits` significant digits as PostgreSQL does.
-    pub(crate) fn of_float(number: f64, digits: u32) -> Result<Self> {
+    pub(crate) fn from_float(number: f64, digits: u32) -> Result<Self> {
         let decimals = digits as usize - 1;
-        Ok(Self::read_to(&format!("{number:.decimals$e}"), Some(QUOTIENT_SCALE))?.trimmed())
+        Ok(Self::parse_with_max_scale(&format!("{number:.decimals$e}"), Some(QUOTIENT_SCALE))?
+            .trim_zeros())
     }
 
     /// Parses a number, keeping the scale that it is written with.
-    pub(crate) fn read(text: &str) -> Result<Self> {
-        Self::read_to(text, None)
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        Self::parse_with_max_scale(text, None)
     }
 
-    fn read_to(text: &str, scale_max: Option<u8>) -> Result<Self> {
+    fn parse_with_max_scale(text: &str, scale_max: Option<u8>) -> Result<Self> {
         let invalid = || {
-            fault(INVALID_TEXT, format!("invalid input syntax for type numeric: {}", quoted(text)))
+            pg_error(
+                INVALID_TEXT,
+                format!("invalid input syntax for type numeric: {}", quote_value(text)),
+            )
         };
         let said = text.trim_ascii();
         if said.parse::<f64>().is_ok() && !said.contains(|letter: char| letter.is_ascii_digit()) {
@@ -189,14 +225,16 @@ impl Decimal {
                 let digit = i256::from_i128(letter.to_digit(10).ok_or_else(invalid)?.into());
                 all.checked_mul(i256::from_i128(10))
                     .and_then(|all| all.checked_add(digit))
-                    .ok_or_else(overflow)
+                    .ok_or_else(overflow_error)
             })?;
         let scale = decimals.len() as i64 - i64::from(exponent);
         let kept = scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
-        let kept =
-            u8::try_from(kept).ok().filter(|kept| *kept <= DIGITS_MAX).ok_or_else(overflow)?;
-        let read = Self::of(digits, scale, kept, RoundingRule::Nearest)?;
-        Ok(if number.starts_with('-') { read.negated() } else { read })
+        let kept = u8::try_from(kept)
+            .ok()
+            .filter(|kept| *kept <= DIGITS_MAX)
+            .ok_or_else(overflow_error)?;
+        let read = Self::from_wide_digits(digits, scale, kept, RoundingRule::Nearest)?;
+        Ok(if number.starts_with('-') { read.negate() } else { read })
     }
 }
 

@@ -8,7 +8,7 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::PgTimeZone;
 use super::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted};
+use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, pg_error, quote_value};
 
 /// The length of a month when it must be converted to days.
 pub(crate) const DAYS_PER_MONTH: i32 = 30;
@@ -41,7 +41,7 @@ pub(crate) enum DateTimeUnit {
 
 impl DateTimeUnit {
     /// Looks up a unit by its lower-case name.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "microsecond" | "microseconds" | "us" | "usec" | "usecs" => Self::Microsecond,
             "millisecond" | "milliseconds" | "ms" | "msec" | "msecs" => Self::Millisecond,
@@ -61,7 +61,7 @@ impl DateTimeUnit {
     }
 
     /// Returns one unit as an interval.
-    pub(crate) fn length(self) -> PgInterval {
+    pub(crate) fn unit_interval(self) -> PgInterval {
         let (months, days, micros) = match self {
             Self::Microsecond => (0, 0, 1),
             Self::Millisecond => (0, 0, 1_000),
@@ -81,18 +81,18 @@ impl DateTimeUnit {
     }
 
     /// Returns `count` units as an interval. Fractions of a year are rounded to whole months.
-    pub(crate) fn times(self, count: f64) -> Result<PgInterval> {
-        let length = self.length();
+    pub(crate) fn to_interval(self, count: f64) -> Result<PgInterval> {
+        let length = self.unit_interval();
         match self >= Self::Year {
-            true => Self::Month.times((count * f64::from(length.months)).round_ties_even()),
-            false => length.scaled(|part| part * count),
+            true => Self::Month.to_interval((count * f64::from(length.months)).round_ties_even()),
+            false => length.scale_by(|part| part * count),
         }
     }
 }
 
 impl PgInterval {
     pub(crate) fn out_of_range() -> DataFusionError {
-        fault(TIME_OUT_OF_RANGE, "interval out of range")
+        pg_error(TIME_OUT_OF_RANGE, "interval out of range")
     }
 
     pub(crate) fn new(months: i64, days: i64, micros: i64) -> Result<Self> {
@@ -101,22 +101,22 @@ impl PgInterval {
     }
 
     /// Converts microseconds to an interval, moving whole days to the days field.
-    pub(crate) fn between(micros: i64) -> Result<Self> {
+    pub(crate) fn from_elapsed_micros(micros: i64) -> Result<Self> {
         Self::new(0, micros / DAY, micros % DAY)
     }
 
     /// Returns the length used for comparisons, in microseconds.
-    pub(crate) fn span(self) -> i128 {
+    pub(crate) fn total_micros(self) -> i128 {
         (i128::from(self.months) * i128::from(DAYS_PER_MONTH) + i128::from(self.days))
             * i128::from(DAY)
             + i128::from(self.micros)
     }
 
-    pub(crate) fn negated(self) -> Result<Self> {
+    pub(crate) fn negate(self) -> Result<Self> {
         Self::new(-i64::from(self.months), -i64::from(self.days), self.micros.saturating_neg())
     }
 
-    pub(crate) fn plus(self, other: Self) -> Result<Self> {
+    pub(crate) fn try_add(self, other: Self) -> Result<Self> {
         let sum = |one: i32, other: i32| i64::from(one) + i64::from(other);
         Self::new(
             sum(self.months, other.months),
@@ -127,7 +127,7 @@ impl PgInterval {
 
     /// Applies a multiplication or division to each field. Fractional months carry into days, and
     /// fractional days into the time.
-    pub(crate) fn scaled(self, by: impl Fn(f64) -> f64) -> Result<Self> {
+    pub(crate) fn scale_by(self, by: impl Fn(f64) -> f64) -> Result<Self> {
         let near = |number: f64| (number * 1e6).round_ties_even() / 1e6;
         let (months, days) = (by(self.months.into()), by(self.days.into()));
         let of_months = near(months.fract() * f64::from(DAYS_PER_MONTH));
@@ -148,35 +148,40 @@ impl PgInterval {
 
     /// Adds the interval to a timestamp. Months and days follow the calendar in `zone`; the rest is
     /// elapsed time.
-    pub(crate) fn after(self, mut moment: i64, zone: PgTimeZone) -> Result<i64> {
+    pub(crate) fn add_to_timestamp(self, mut moment: i64, zone: PgTimeZone) -> Result<i64> {
         if self.months != 0 {
-            let (local, months) =
-                (time::civil(zone.local(moment))?, Months::new(self.months.unsigned_abs()));
+            let (local, months) = (
+                time::to_datetime(zone.to_local(moment))?,
+                Months::new(self.months.unsigned_abs()),
+            );
             let moved = if self.months > 0 {
                 local.checked_add_months(months)
             } else {
                 local.checked_sub_months(months)
             };
             moment =
-                zone.moment(moved.ok_or_else(time::out_of_range)?.and_utc().timestamp_micros());
+                zone.to_utc(moved.ok_or_else(time::out_of_range)?.and_utc().timestamp_micros());
         }
         if self.days != 0 {
-            moment = zone.moment(time::checked(
-                zone.local(moment).saturating_add(DAY.saturating_mul(self.days.into())),
+            moment = zone.to_utc(time::check_range(
+                zone.to_local(moment).saturating_add(DAY.saturating_mul(self.days.into())),
             )?);
         }
-        time::checked(moment.saturating_add(self.micros))
+        time::check_range(moment.saturating_add(self.micros))
     }
 
     /// Parses an interval in PostgreSQL's format, with or without spaces, or in ISO 8601 format.
-    pub(crate) fn read(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         let lower = text.trim_ascii().to_ascii_lowercase();
         let parts = match lower.strip_prefix('p') {
-            Some(rest) => of_iso(rest),
-            None => of_words(lower.trim_start_matches('@')),
+            Some(rest) => parse_iso8601(rest),
+            None => parse_postgres_format(lower.trim_start_matches('@')),
         };
         let invalid = || {
-            fault(INVALID_TIME, format!("invalid input syntax for type interval: {}", quoted(text)))
+            pg_error(
+                INVALID_TIME,
+                format!("invalid input syntax for type interval: {}", quote_value(text)),
+            )
         };
         let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
         let mut all = Self::default();
@@ -186,24 +191,24 @@ impl PgInterval {
             {
                 return Err(invalid());
             }
-            all = all.plus(unit.times(*count)?)?;
+            all = all.try_add(unit.to_interval(*count)?)?;
         }
-        if lower.ends_with("ago") { all.negated() } else { Ok(all) }
+        if lower.ends_with("ago") { all.negate() } else { Ok(all) }
     }
 }
 
 /// Splits a string into its leading number and the rest.
-fn counted(text: &str) -> (&str, &str) {
+fn split_leading_number(text: &str) -> (&str, &str) {
     let digits = text.trim_start_matches(['+', '-', ' ']);
     let rest =
         digits.trim_start_matches(|letter: char| letter.is_ascii_digit() || ":.".contains(letter));
     (&text[..text.len() - rest.len()], rest)
 }
 
-fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
+fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     let (mut rest, mut parts) = (text.trim_end_matches("ago").trim_ascii(), Vec::new());
     while !rest.is_empty() {
-        let (count, after) = counted(rest);
+        let (count, after) = split_leading_number(rest);
         let count = count.replace(' ', "");
         let sign = if count.starts_with('-') { -1.0 } else { 1.0 };
         let unit = after.trim_ascii_start();
@@ -221,7 +226,7 @@ fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
                 return None;
             }
             parts.extend(numbers.iter().map(|part| part.abs() * sign).zip(units.iter().copied()));
-        } else if let Some((months, after)) = after.strip_prefix('-').map(counted) {
+        } else if let Some((months, after)) = after.strip_prefix('-').map(split_leading_number) {
             let months = months.parse::<u8>().ok().filter(|months| *months < 12)?;
             parts.extend([
                 (count.parse().ok()?, DateTimeUnit::Year),
@@ -232,11 +237,11 @@ fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
             let unsaid = if rest.is_empty() {
                 Some(DateTimeUnit::Second)
             } else {
-                counted(rest).0.contains(':').then_some(DateTimeUnit::Day)
+                split_leading_number(rest).0.contains(':').then_some(DateTimeUnit::Day)
             };
             parts.push((
                 count.parse().ok()?,
-                if unit.is_empty() { unsaid? } else { DateTimeUnit::named(unit)? },
+                if unit.is_empty() { unsaid? } else { DateTimeUnit::from_name(unit)? },
             ));
         }
         rest = rest.trim_start_matches([' ', ',']);
@@ -244,15 +249,15 @@ fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     Some(parts)
 }
 
-fn of_iso(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
+fn parse_iso8601(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     let (date, clock) = text.split_once('t').unwrap_or((text, ""));
     let mut parts = Vec::new();
     for (half, m) in [(date, DateTimeUnit::Month), (clock, DateTimeUnit::Minute)] {
         for part in half.split_inclusive(|letter: char| letter.is_ascii_alphabetic()) {
-            let (count, unit) = counted(part);
+            let (count, unit) = split_leading_number(part);
             parts.push((
                 count.parse().ok()?,
-                if unit == "m" { m } else { DateTimeUnit::named(unit)? },
+                if unit == "m" { m } else { DateTimeUnit::from_name(unit)? },
             ));
         }
     }
@@ -279,7 +284,7 @@ impl fmt::Display for PgInterval {
             parts.push(format!(
                 "{}{}",
                 if self.micros < 0 { "-" } else { plus },
-                time::write_clock(self.micros.unsigned_abs())
+                time::format_time(self.micros.unsigned_abs())
             ));
         }
         f.write_str(&parts.join(" "))

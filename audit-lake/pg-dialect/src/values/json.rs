@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use writ_model::sqlstate::TOO_LARGE;
 
 use super::{Decimal, PgTimeZone, PgType, PgValue, text};
-use crate::error::{fault, unsupported};
+use crate::error::{pg_error, unsupported};
 
 /// The maximum nesting depth when a whole document is processed.
 const DEPTH_MAX: usize = 64;
@@ -57,20 +57,20 @@ impl<'j> Visitor<'j> for ShallowJsonVisitor {
     }
 }
 
-fn invalid(text: &str) -> DataFusionError {
-    text::invalid(text, &PgType::Json)
+fn invalid_json_error(text: &str) -> DataFusionError {
+    text::invalid_input_error(text, &PgType::Json)
 }
 
 impl<'j> ShallowJson<'j> {
-    /// Parses the outermost level of a string that [`checked`] has accepted.
-    pub(crate) fn of(text: &'j str) -> Result<Self> {
+    /// Parses the outermost level of a string that [`validate`] has accepted.
+    pub(crate) fn parse(text: &'j str) -> Result<Self> {
         let text = text.trim_ascii();
         if !text.starts_with(['{', '[']) {
             return Ok(Self::Scalar(text));
         }
         serde_json::Deserializer::from_str(text)
             .deserialize_any(ShallowJsonVisitor)
-            .map_err(|_| invalid(text))
+            .map_err(|_| invalid_json_error(text))
     }
 
     /// Returns the last member with this key.
@@ -87,41 +87,42 @@ impl<'j> ShallowJson<'j> {
     }
 }
 
-pub(crate) fn checked(text: &str) -> Result<&str> {
-    serde_json::from_str::<&RawValue>(text).map(|_| text).map_err(|_| invalid(text))
+pub(crate) fn validate(text: &str) -> Result<&str> {
+    serde_json::from_str::<&RawValue>(text).map(|_| text).map_err(|_| invalid_json_error(text))
 }
 
 /// Converts a JSON value as `->>` does: a string loses its quotes, and `null` becomes `None`.
-pub(crate) fn unquoted(json: &str) -> Result<Option<Cow<'_, str>>> {
+pub(crate) fn unquote(json: &str) -> Result<Option<Cow<'_, str>>> {
     match json.trim_ascii() {
         "null" => Ok(None),
         text if text.starts_with('"') => serde_json::from_str::<String>(text)
             .map(|text| Some(text.into()))
-            .map_err(|_| invalid(text)),
+            .map_err(|_| invalid_json_error(text)),
         other => Ok(Some(other.into())),
     }
 }
 
-pub(crate) fn string(text: &str) -> String {
+pub(crate) fn quote_string(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()
 }
 
 /// Normalizes a document as `jsonb` does: keys are deduplicated and sorted, shortest first.
-pub(crate) fn normal(text: &str) -> Result<String> {
-    normal_within(checked(text)?, DEPTH_MAX)
+pub(crate) fn normalize(text: &str) -> Result<String> {
+    normalize_at_depth(validate(text)?, DEPTH_MAX)
 }
 
-fn normal_within(text: &str, depth: usize) -> Result<String> {
-    let too_deep =
-        || fault(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"));
-    let inner = |text| normal_within(text, depth.checked_sub(1).ok_or_else(too_deep)?);
-    Ok(match ShallowJson::of(text)? {
+fn normalize_at_depth(text: &str, depth: usize) -> Result<String> {
+    let too_deep = || {
+        pg_error(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"))
+    };
+    let inner = |text| normalize_at_depth(text, depth.checked_sub(1).ok_or_else(too_deep)?);
+    Ok(match ShallowJson::parse(text)? {
         ShallowJson::Object(members) => {
             let sorted: BTreeMap<_, _> =
                 members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
             let members = sorted
                 .into_iter()
-                .map(|((_, name), value)| Ok(format!("{}: {}", string(name), inner(value)?)));
+                .map(|((_, name), value)| Ok(format!("{}: {}", quote_string(name), inner(value)?)));
             format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(", "))
         }
         ShallowJson::Array(elements) => {
@@ -129,15 +130,15 @@ fn normal_within(text: &str, depth: usize) -> Result<String> {
         }
         ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
         ShallowJson::Scalar(text) if text.starts_with('"') => {
-            string(&unquoted(text)?.unwrap_or_default())
+            quote_string(&unquote(text)?.unwrap_or_default())
         }
-        ShallowJson::Scalar(number) => Decimal::read(number)?.to_string(),
+        ShallowJson::Scalar(number) => Decimal::parse(number)?.to_string(),
     })
 }
 
 /// Converts any value to JSON.
-pub(crate) fn of(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<String> {
-    let written = || text::write(value, kind, zone);
+pub(crate) fn from_value(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<String> {
+    let written = || text::format(value, kind, zone);
     Ok(match (value, kind) {
         (PgValue::Null, _) => "null".to_owned(),
         (PgValue::Bool(truth), _) => truth.to_string(),
@@ -147,7 +148,7 @@ pub(crate) fn of(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result
                 "[{}]",
                 items
                     .iter()
-                    .map(|item| of(item, kind, zone))
+                    .map(|item| from_value(item, kind, zone))
                     .collect::<Result<Vec<_>>>()?
                     .join(",")
             )
@@ -159,6 +160,6 @@ pub(crate) fn of(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result
             let has_hours_alone = text[text.len() - 3..].starts_with(['+', '-']);
             format!("\"{text}{}\"", if has_hours_alone { ":00" } else { "" })
         }
-        _ => string(&written()?),
+        _ => quote_string(&written()?),
     })
 }

@@ -73,7 +73,7 @@ impl<'a> PgValue<'a> {
     pub(crate) fn float(&self) -> f64 {
         match self {
             Self::Float(number) => *number,
-            other => other.numeric().float(),
+            other => other.numeric().to_f64(),
         }
     }
 
@@ -115,13 +115,13 @@ impl<'a> PgValue<'a> {
             (Self::Numeric(one), _) => one.compare(other.numeric()),
             // Adding zero turns -0.0 into 0.0.
             (Self::Float(one), _) => (one + 0.0).total_cmp(&(other.float() + 0.0)),
-            (Self::Interval(one), _) => one.span().cmp(&other.interval().span()),
+            (Self::Interval(one), _) => one.total_micros().cmp(&other.interval().total_micros()),
             (Self::Text(_) | Self::Bytes(_) | Self::List(_), _) => self.bytes().cmp(other.bytes()),
         })
     }
 
     /// Converts to a value that owns its data.
-    pub fn owned(self) -> PgValue<'static> {
+    pub fn into_owned(self) -> PgValue<'static> {
         match self {
             Self::Null => PgValue::Null,
             Self::Bool(truth) => PgValue::Bool(truth),
@@ -131,7 +131,7 @@ impl<'a> PgValue<'a> {
             Self::Text(text) => text.into_owned().into(),
             Self::Bytes(bytes) => bytes.into_owned().into(),
             Self::Interval(interval) => PgValue::Interval(interval),
-            Self::List(items) => items.into_iter().map(Self::owned).collect(),
+            Self::List(items) => items.into_iter().map(Self::into_owned).collect(),
         }
     }
 }

@@ -116,14 +116,16 @@ impl PgType {
     /// `numeric` with the scale of a quotient.
     pub(crate) const NUMERIC: Self = Self::Numeric(QUOTIENT_SCALE);
 
-    pub(crate) fn list(self) -> Self {
+    pub(crate) fn array_type(self) -> Self {
         Self::List(Box::new(self))
     }
 
     /// Looks up a type by any of its names, or by its [`Self::code`].
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         if let Some(item) = name.strip_suffix("[]") {
-            return Self::named(item).filter(|item| item.item().is_none()).map(Self::list);
+            return Self::from_name(item)
+                .filter(|item| item.element_type().is_none())
+                .map(Self::array_type);
         }
         if let Some(scale) = name.strip_prefix("numeric.") {
             return scale.parse().ok().filter(|scale| *scale <= DIGITS_MAX).map(Self::Numeric);
@@ -144,26 +146,26 @@ impl PgType {
 
     /// Returns the catalog name of the type or, for an array, of its element type.
     pub(crate) fn name(&self) -> &'static str {
-        self.row().1
+        self.type_table_entry().1
     }
 
-    fn row(&self) -> (Self, &'static str, &'static str, Type, Type) {
-        let own = self.item().unwrap_or(self);
+    fn type_table_entry(&self) -> (Self, &'static str, &'static str, Type, Type) {
+        let own = self.element_type().unwrap_or(self);
         let [first, ..] = NAMED;
-        NAMED.into_iter().find(|(kind, ..)| kind.is_like(own)).unwrap_or(first)
+        NAMED.into_iter().find(|(kind, ..)| kind.eq_ignoring_scale(own)).unwrap_or(first)
     }
 
     /// Returns true if both are the same type in PostgreSQL, that is, ignoring scale.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn eq_ignoring_scale(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Numeric(_), Self::Numeric(_)) => true,
-            (Self::List(one), Self::List(other)) => one.is_like(other),
+            (Self::List(one), Self::List(other)) => one.eq_ignoring_scale(other),
             _ => self == other,
         }
     }
 
     /// Returns the element type of an array.
-    pub(crate) fn item(&self) -> Option<&Self> {
+    pub(crate) fn element_type(&self) -> Option<&Self> {
         match self {
             Self::List(item) => Some(item),
             _ => None,
@@ -203,34 +205,34 @@ impl PgType {
             &[Self::Time, Self::Interval],
         ];
         let climbs = |ladder: &&[Self]| {
-            let step = |kind: &Self| ladder.iter().position(|step| step.is_like(kind));
+            let step = |kind: &Self| ladder.iter().position(|step| step.eq_ignoring_scale(kind));
             step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
         };
         match (self, to) {
             (Self::List(from), Self::List(to)) => from.widens_to(to),
             // The lake's tables store JSON as text.
             (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
-            _ => self.is_like(to) || ladders.iter().any(climbs),
+            _ => self.eq_ignoring_scale(to) || ladders.iter().any(climbs),
         }
     }
 
     /// Returns the wire protocol type.
-    pub fn wire(&self) -> Type {
-        let (.., own, list) = self.row();
-        if self.item().is_some() { list } else { own }
+    pub fn to_wire(&self) -> Type {
+        let (.., own, list) = self.type_table_entry();
+        if self.element_type().is_some() { list } else { own }
     }
 
     /// Converts a wire protocol type. Returns `None` if the lake does not support it.
-    pub fn of_wire(wire: &Type) -> Option<Self> {
+    pub fn from_wire(wire: &Type) -> Option<Self> {
         match wire.name().strip_prefix('_') {
-            Some(item) => Self::named(item).map(Self::list),
-            None => Self::named(wire.name()),
+            Some(item) => Self::from_name(item).map(Self::array_type),
+            None => Self::from_name(wire.name()),
         }
     }
 
     /// Returns the Arrow type. `json` and `jsonb` use Arrow types that nothing else here uses, so
     /// they are recognizable anywhere in a plan.
-    pub(crate) fn arrow(&self) -> DataType {
+    pub(crate) fn to_arrow(&self) -> DataType {
         match self {
             Self::Unknown => DataType::Null,
             Self::Bool => DataType::Boolean,
@@ -250,12 +252,12 @@ impl PgType {
             Self::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
             Self::Timestamptz => DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into())),
             Self::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
-            Self::List(item) => DataType::new_list(item.arrow(), true),
+            Self::List(item) => DataType::new_list(item.to_arrow(), true),
         }
     }
 
     /// Returns the type that an Arrow type is presented as.
-    pub(crate) fn of(arrow: &DataType) -> Self {
+    pub(crate) fn from_arrow(arrow: &DataType) -> Self {
         use DataType as D;
         match arrow {
             D::Null => Self::Unknown,
@@ -279,9 +281,9 @@ impl PgType {
             D::Interval(_) | D::Duration(_) => Self::Interval,
             D::Struct(_) => Self::Record,
             D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _) => {
-                Self::of(item.data_type()).list()
+                Self::from_arrow(item.data_type()).array_type()
             }
-            D::Dictionary(_, values) => Self::of(values),
+            D::Dictionary(_, values) => Self::from_arrow(values),
             _ => Self::Text,
         }
     }
@@ -289,6 +291,11 @@ impl PgType {
 
 impl fmt::Display for PgType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.row().2, if self.item().is_some() { "[]" } else { "" })
+        write!(
+            f,
+            "{}{}",
+            self.type_table_entry().2,
+            if self.element_type().is_some() { "[]" } else { "" }
+        )
     }
 }

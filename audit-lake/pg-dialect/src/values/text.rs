@@ -9,33 +9,33 @@ use datafusion::error::{DataFusionError, Result};
 use super::decimal::QUOTIENT_SCALE;
 use super::time::{self, DAY};
 use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, json};
-use crate::error::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::error::{INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_value, unsupported};
 
 /// Formats a value. NULL becomes an empty string.
-pub fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
+pub fn format<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
     Ok(Cow::Owned(match (value, kind) {
         (PgValue::Null | PgValue::Text(_), _) => return Ok(value.text().into()),
         (PgValue::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
-        (PgValue::Int(days), PgType::Date) => time::write_date(days.saturating_mul(DAY))?,
-        (PgValue::Int(micros), PgType::Time) => time::write_clock(micros.unsigned_abs()),
-        (PgValue::Int(micros), PgType::Timestamp) => time::write(*micros, None)?,
-        (PgValue::Int(micros), PgType::Timestamptz) => time::write(*micros, Some(zone))?,
+        (PgValue::Int(days), PgType::Date) => time::format_date(days.saturating_mul(DAY))?,
+        (PgValue::Int(micros), PgType::Time) => time::format_time(micros.unsigned_abs()),
+        (PgValue::Int(micros), PgType::Timestamp) => time::format_timestamp(*micros, None)?,
+        (PgValue::Int(micros), PgType::Timestamptz) => time::format_timestamp(*micros, Some(zone))?,
         (PgValue::Int(whole), _) => whole.to_string(),
-        (PgValue::Numeric(number), _) => shown(*number).to_string(),
-        (PgValue::Float(number), PgType::Float4) => float(*number as f32, f32::DIGITS),
-        (PgValue::Float(number), _) => float(*number, f64::DIGITS),
+        (PgValue::Numeric(number), _) => trim_quotient_zeros(*number).to_string(),
+        (PgValue::Float(number), PgType::Float4) => format_float(*number as f32, f32::DIGITS),
+        (PgValue::Float(number), _) => format_float(*number, f64::DIGITS),
         (PgValue::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
         (PgValue::Interval(interval), _) => interval.to_string(),
         (PgValue::List(items), _) => {
             let item = |item: &PgValue<'_>| {
-                let text = write(item, kind.item().unwrap_or(kind), zone)?;
+                let text = format(item, kind.element_type().unwrap_or(kind), zone)?;
                 Ok(match item {
                     PgValue::Null => "NULL".to_owned(),
                     PgValue::List(_) => text.into_owned(),
                     _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
-                    _ => {
-                        marked(&text, "{}", |text| text.replace('\\', "\\\\").replace('"', "\\\""))
-                    }
+                    _ => quote_if_needed(&text, "{}", |text| {
+                        text.replace('\\', "\\\\").replace('"', "\\\"")
+                    }),
                 })
             };
             format!("{{{}}}", items.iter().map(item).collect::<Result<Vec<_>>>()?.join(","))
@@ -44,14 +44,14 @@ pub fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Res
 }
 
 /// Removes the trailing zeros that only pad a quotient to its fixed scale.
-pub(super) fn shown(number: Decimal) -> Decimal {
-    if number.scale == QUOTIENT_SCALE { number.trimmed() } else { number }
+pub(super) fn trim_quotient_zeros(number: Decimal) -> Decimal {
+    if number.scale == QUOTIENT_SCALE { number.trim_zeros() } else { number }
 }
 
-pub(super) fn record(fields: &[(&PgType, PgValue<'_>)], zone: PgTimeZone) -> Result<String> {
+pub(super) fn format_record(fields: &[(&PgType, PgValue<'_>)], zone: PgTimeZone) -> Result<String> {
     let field = |(kind, value): &(&PgType, PgValue<'_>)| match value {
         PgValue::Null => Ok(String::new()),
-        _ => Ok(marked(&write(value, kind, zone)?, "()", |text| {
+        _ => Ok(quote_if_needed(&format(value, kind, zone)?, "()", |text| {
             text.replace('\\', "\\\\").replace('"', "\"\"")
         })),
     };
@@ -63,7 +63,7 @@ fn is_blank(letter: char) -> bool {
 }
 
 /// Quotes an array element or record field if it would otherwise not be parsed as a single item.
-fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
+fn quote_if_needed(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
     let is_special =
         |letter| is_blank(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
     if text.is_empty() || text.contains(is_special) {
@@ -75,7 +75,7 @@ fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
 
 /// Formats a float with the fewest digits that round-trip. Uses an exponent if it is small or has
 /// more than `digits` digits before the point.
-fn float(number: impl Display + LowerExp, digits: u32) -> String {
+fn format_float(number: impl Display + LowerExp, digits: u32) -> String {
     let short = format!("{number:e}");
     let Some((mantissa, exponent)) = short.split_once('e') else {
         return short.replace("inf", "Infinity");
@@ -88,23 +88,27 @@ fn float(number: impl Display + LowerExp, digits: u32) -> String {
     }
 }
 
-pub(super) fn invalid(text: &str, kind: &PgType) -> DataFusionError {
-    fault(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quoted(text)))
+pub(super) fn invalid_input_error(text: &str, kind: &PgType) -> DataFusionError {
+    pg_error(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quote_value(text)))
 }
 
 /// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
-pub fn read<'t>(
+pub fn parse<'t>(
     text: &'t str,
     kind: &PgType,
     zone: PgTimeZone,
     now: Option<i64>,
 ) -> Result<PgValue<'t>> {
     let said = text.trim_matches(is_blank);
-    let too_large =
-        || fault(OUT_OF_RANGE, format!("value {} is out of range for type {kind}", quoted(text)));
+    let too_large = || {
+        pg_error(
+            OUT_OF_RANGE,
+            format!("value {} is out of range for type {kind}", quote_value(text)),
+        )
+    };
     Ok(match kind {
         PgType::Unknown | PgType::Text => text.into(),
-        PgType::Bool => truth(said).ok_or_else(|| invalid(text, kind))?.into(),
+        PgType::Bool => parse_bool(said).ok_or_else(|| invalid_input_error(text, kind))?.into(),
         PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match said.parse::<i64>() {
             Ok(whole) => whole.into(),
             Err(error)
@@ -115,11 +119,11 @@ pub fn read<'t>(
             {
                 return Err(too_large());
             }
-            Err(_) => return Err(invalid(text, kind)),
+            Err(_) => return Err(invalid_input_error(text, kind)),
         },
-        PgType::Numeric(_) => Decimal::read(text)?.into(),
+        PgType::Numeric(_) => Decimal::parse(text)?.into(),
         PgType::Float4 | PgType::Float8 => {
-            let number: f64 = said.parse().map_err(|_| invalid(text, kind))?;
+            let number: f64 = said.parse().map_err(|_| invalid_input_error(text, kind))?;
             let has_digits = said
                 .split(['e', 'E'])
                 .next()
@@ -129,31 +133,31 @@ pub fn read<'t>(
             }
             number.into()
         }
-        PgType::Json => json::checked(text)?.into(),
-        PgType::Jsonb => json::normal(text)?.into(),
+        PgType::Json => json::validate(text)?.into(),
+        PgType::Jsonb => json::normalize(text)?.into(),
         PgType::Bytea => match text.strip_prefix("\\x") {
             Some(digits) => hex::decode(digits.replace(is_blank, "")).ok(),
-            None => unescaped(text),
+            None => unescape_bytea(text),
         }
-        .ok_or_else(|| invalid(text, kind))?
+        .ok_or_else(|| invalid_input_error(text, kind))?
         .into(),
-        PgType::Date => (time::read(text, kind, zone, now)? / DAY).into(),
+        PgType::Date => (time::parse(text, kind, zone, now)? / DAY).into(),
         PgType::Time | PgType::Timestamp | PgType::Timestamptz => {
-            time::read(text, kind, zone, now)?.into()
+            time::parse(text, kind, zone, now)?.into()
         }
-        PgType::Interval => PgInterval::read(text)?.into(),
+        PgType::Interval => PgInterval::parse(text)?.into(),
         PgType::Record => return Err(unsupported("record values in text format as input")),
         PgType::List(of) => {
             let item = |item: Option<String>| {
-                item.map_or(Ok(PgValue::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
+                item.map_or(Ok(PgValue::Null), |item| Ok(parse(&item, of, zone, now)?.into_owned()))
             };
-            items(said)?.into_iter().map(item).collect::<Result<_>>()?
+            split_array_literal(said)?.into_iter().map(item).collect::<Result<_>>()?
         }
     })
 }
 
 /// Parses a boolean: an unambiguous prefix of `true`, `yes`, `on`, `1` or their opposites.
-pub fn truth(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     let text = text.to_ascii_lowercase();
     let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
     let (yes, no) = (says(["true", "yes", "on", "1"]), says(["false", "no", "off", "0"]));
@@ -161,7 +165,7 @@ pub fn truth(text: &str) -> Option<bool> {
 }
 
 /// Decodes the `bytea` escape format, where `\\` and `\ooo` are the only escapes.
-pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
+pub(crate) fn unescape_bytea(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some((before, after)) = text.split_once('\\') {
         bytes.extend(before.bytes());
@@ -177,8 +181,9 @@ pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
 }
 
 /// Splits an array literal such as `{a,"b, c",NULL}` into its elements.
-fn items(text: &str) -> Result<Vec<Option<String>>> {
-    let malformed = || fault(INVALID_TEXT, format!("malformed array literal: {}", quoted(text)));
+fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
+    let malformed =
+        || pg_error(INVALID_TEXT, format!("malformed array literal: {}", quote_value(text)));
     let inside =
         text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
     let (mut rest, mut items) = (inside.trim_start_matches(is_blank), Vec::new());

@@ -5,7 +5,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 use datafusion::error::{DataFusionError, Result};
 
 use super::{PgTimeZone, PgType, zone};
-use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported};
 
 /// One second in microseconds. The following constants use the same unit.
 pub(crate) const SECOND: i64 = 1_000_000;
@@ -34,46 +34,49 @@ const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 pub(crate) fn out_of_range() -> DataFusionError {
-    fault(TIME_OUT_OF_RANGE, "date/time value out of range; the lake supports the years 1 to 9999")
+    pg_error(
+        TIME_OUT_OF_RANGE,
+        "date/time value out of range; the lake supports the years 1 to 9999",
+    )
 }
 
-pub(crate) fn checked(micros: i64) -> Result<i64> {
+pub(crate) fn check_range(micros: i64) -> Result<i64> {
     if YEARS.contains(&micros) { Ok(micros) } else { Err(out_of_range()) }
 }
 
 /// Converts microseconds since the Unix epoch to a calendar date and time.
-pub(crate) fn civil(micros: i64) -> Result<NaiveDateTime> {
-    Ok(DateTime::from_timestamp_micros(checked(micros)?).ok_or_else(out_of_range)?.naive_utc())
+pub(crate) fn to_datetime(micros: i64) -> Result<NaiveDateTime> {
+    Ok(DateTime::from_timestamp_micros(check_range(micros)?).ok_or_else(out_of_range)?.naive_utc())
 }
 
 /// Returns the start of a date, in microseconds since the Unix epoch.
-pub(crate) fn midnight(date: NaiveDate) -> i64 {
+pub(crate) fn midnight_micros(date: NaiveDate) -> i64 {
     i64::from(date.to_epoch_days()) * DAY
 }
 
 /// Validates a year, month and day, and returns the start of that date.
-pub(crate) fn day(year: i64, month: i64, day: i64) -> Result<i64> {
+pub(crate) fn micros_from_ymd(year: i64, month: i64, day: i64) -> Result<i64> {
     let date = || {
         NaiveDate::from_ymd_opt(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?)
     };
     let wrong = || {
-        fault(
+        pg_error(
             TIME_OUT_OF_RANGE,
             format!("date field value out of range: {year}-{month:02}-{day:02}"),
         )
     };
-    checked(midnight(date().ok_or_else(wrong)?))
+    check_range(midnight_micros(date().ok_or_else(wrong)?))
 }
 
 /// Returns a time of day in microseconds since midnight. Accepts 24:00:00 and leap seconds.
-pub(crate) fn clock(hour: i64, minute: i64, seconds: f64) -> Result<i64> {
+pub(crate) fn micros_from_hms(hour: i64, minute: i64, seconds: f64) -> Result<i64> {
     let is_one =
         (0..=24).contains(&hour) && (0..60).contains(&minute) && (0.0..=60.0).contains(&seconds);
     let micros = is_one.then(|| {
         hour * HOUR + minute * MINUTE + (seconds * SECOND as f64).round_ties_even() as i64
     });
     let wrong = || {
-        fault(
+        pg_error(
             TIME_OUT_OF_RANGE,
             format!("time field value out of range: {hour}:{minute:02}:{seconds:02}"),
         )
@@ -81,13 +84,13 @@ pub(crate) fn clock(hour: i64, minute: i64, seconds: f64) -> Result<i64> {
     micros.filter(|micros| *micros <= DAY).ok_or_else(wrong)
 }
 
-pub(crate) fn write_date(micros: i64) -> Result<String> {
-    let date = civil(micros)?;
+pub(crate) fn format_date(micros: i64) -> Result<String> {
+    let date = to_datetime(micros)?;
     Ok(format!("{:04}-{:02}-{:02}", date.year(), date.month(), date.day()))
 }
 
 /// Formats a time or duration. The hours may exceed 24.
-pub(crate) fn write_clock(micros: u64) -> String {
+pub(crate) fn format_time(micros: u64) -> String {
     let (seconds, fraction) = (micros / SECOND as u64, micros % SECOND as u64);
     let text = format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
     if fraction == 0 {
@@ -98,14 +101,14 @@ pub(crate) fn write_clock(micros: u64) -> String {
 }
 
 /// Formats a timestamp. If `zone` is given, shows its local time and UTC offset.
-pub(crate) fn write(micros: i64, zone: Option<PgTimeZone>) -> Result<String> {
-    let ahead = zone.map(|zone| zone.ahead(micros));
+pub(crate) fn format_timestamp(micros: i64, zone: Option<PgTimeZone>) -> Result<String> {
+    let ahead = zone.map(|zone| zone.utc_offset_at(micros));
     let local = micros.saturating_add(ahead.unwrap_or(0));
     let mut text =
-        format!("{} {}", write_date(local)?, write_clock(local.rem_euclid(DAY).unsigned_abs()));
+        format!("{} {}", format_date(local)?, format_time(local.rem_euclid(DAY).unsigned_abs()));
     if let Some(ahead) = ahead {
         text.push(if ahead < 0 { '-' } else { '+' });
-        text.push_str(write_clock(ahead.unsigned_abs()).trim_end_matches(":00"));
+        text.push_str(format_time(ahead.unsigned_abs()).trim_end_matches(":00"));
     }
     Ok(text)
 }
@@ -117,61 +120,67 @@ struct DateTimeParts {
     numbers: Vec<(i64, usize)>,
     /// The month, if it was given by name.
     month: Option<i64>,
-    clock: Option<i64>,
+    time_of_day: Option<i64>,
     zone: Option<PgTimeZone>,
 }
 
 /// Parses a value of type `kind` into microseconds. A date gives its midnight. `now` is the current
 /// time for `'now'` and `'today'`, if known.
-pub(crate) fn read(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64>) -> Result<i64> {
-    let invalid =
-        || fault(INVALID_TIME, format!("invalid input syntax for type {kind}: {}", quoted(text)));
+pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64>) -> Result<i64> {
+    let invalid = || {
+        pg_error(
+            INVALID_TIME,
+            format!("invalid input syntax for type {kind}: {}", quote_value(text)),
+        )
+    };
     let lower = text.trim_ascii().to_ascii_lowercase();
     let now = || {
-        now.ok_or_else(|| unsupported(format!("{} as a time that is not a constant", quoted(text))))
+        now.ok_or_else(|| {
+            unsupported(format!("{} as a time that is not a constant", quote_value(text)))
+        })
     };
     let (mut said, mut date) = (DateTimeParts::default(), None);
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
-                return Err(unsupported(format!("the time {}", quoted(text))));
+                return Err(unsupported(format!("the time {}", quote_value(text))));
             }
             "epoch" => (date, said.zone) = (Some(0), Some(PgTimeZone::UTC)),
             "now" => {
-                let (local, ahead) = (zone.local(now()?), zone.ahead(now()?));
-                (date, said.clock) =
+                let (local, ahead) = (zone.to_local(now()?), zone.utc_offset_at(now()?));
+                (date, said.time_of_day) =
                     (Some(local.div_euclid(DAY) * DAY), Some(local.rem_euclid(DAY)));
                 said.zone = Some(PgTimeZone::Fixed(ahead));
             }
             "yesterday" | "today" | "tomorrow" => {
                 let days = i64::from(word == "tomorrow") - i64::from(word == "yesterday");
-                date = Some((zone.local(now()?).div_euclid(DAY) + days) * DAY);
+                date = Some((zone.to_local(now()?).div_euclid(DAY) + days) * DAY);
             }
-            word => said.take(word).ok_or_else(invalid)??,
+            word => said.parse_word(word).ok_or_else(invalid)??,
         }
     }
-    let date = date.map(Ok).or_else(|| said.date()).transpose()?;
+    let date = date.map(Ok).or_else(|| said.assemble_date()).transpose()?;
     match kind {
-        PgType::Time => said.clock.ok_or_else(invalid),
+        PgType::Time => said.time_of_day.ok_or_else(invalid),
         PgType::Date => date.ok_or_else(invalid),
         _ => {
-            let local = date.ok_or_else(invalid)? + said.clock.unwrap_or(0);
-            checked(if *kind == PgType::Timestamp {
+            let local = date.ok_or_else(invalid)? + said.time_of_day.unwrap_or(0);
+            check_range(if *kind == PgType::Timestamp {
                 local
             } else {
-                said.zone.unwrap_or(zone).moment(local)
+                said.zone.unwrap_or(zone).to_utc(local)
             })
         }
     }
 }
 
-fn number(digits: &str) -> Option<(i64, usize)> {
+fn parse_digits(digits: &str) -> Option<(i64, usize)> {
     let is_one = digits.bytes().all(|letter| letter.is_ascii_digit());
     Some((digits.parse().ok().filter(|_| is_one)?, digits.len()))
 }
 
 /// Returns the 1-based index of the name that `word` matches in full or by its first three letters.
-pub(crate) fn place_among(names: &[&str], word: &str) -> Option<i64> {
+pub(crate) fn find_name_index(names: &[&str], word: &str) -> Option<i64> {
     names
         .iter()
         .zip(1..)
@@ -181,7 +190,7 @@ pub(crate) fn place_among(names: &[&str], word: &str) -> Option<i64> {
 
 impl DateTimeParts {
     /// Parses one word. Returns `None` if it is not part of a date or time.
-    fn take(&mut self, word: &str) -> Option<Result<()>> {
+    fn parse_word(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
         if let Some((date, clock)) = word.split_once('t').filter(|(date, clock)| {
             begins_with_digit
@@ -189,56 +198,63 @@ impl DateTimeParts {
                 && date.ends_with(|letter: char| letter.is_ascii_digit())
                 && !clock.is_empty()
         }) {
-            self.take_date(date)?;
-            return self.take_clock(clock);
+            self.parse_date(date)?;
+            return self.parse_time_of_day(clock);
         }
         match word {
             "am" | "pm" => {
-                let clock = self.clock.filter(|clock| *clock < 13 * HOUR)?;
-                self.clock = Some(clock % (12 * HOUR) + if word == "pm" { 12 * HOUR } else { 0 });
+                let clock = self.time_of_day.filter(|clock| *clock < 13 * HOUR)?;
+                self.time_of_day =
+                    Some(clock % (12 * HOUR) + if word == "pm" { 12 * HOUR } else { 0 });
             }
             "ad" | "at" | "on" | "t" => {}
-            _ if place_among(&WEEKDAYS, word).is_some() => {}
-            _ if begins_with_digit && word.contains(':') => return self.take_clock(word),
+            _ if find_name_index(&WEEKDAYS, word).is_some() => {}
+            _ if begins_with_digit && word.contains(':') => return self.parse_time_of_day(word),
             _ if word.starts_with(['+', '-']) && self.zone.is_none() => {
-                self.zone = Some(PgTimeZone::Fixed(zone::offset(word)?))
+                self.zone = Some(PgTimeZone::Fixed(zone::parse_utc_offset(word)?))
             }
             _ if self.numbers.len() == 3
-                && self.clock.is_none()
+                && self.time_of_day.is_none()
                 && word.len() == 6
                 && begins_with_digit =>
             {
-                return self.take_clock(word);
+                return self.parse_time_of_day(word);
             }
             _ if begins_with_digit
-                || word.split(['-', '/', '.']).any(|part| place_among(&MONTHS, part).is_some()) =>
+                || word
+                    .split(['-', '/', '.'])
+                    .any(|part| find_name_index(&MONTHS, part).is_some()) =>
             {
-                self.take_date(word)?
+                self.parse_date(word)?
             }
-            _ if self.zone.is_none() => self.zone = Some(PgTimeZone::read(word).ok()?),
+            _ if self.zone.is_none() => self.zone = Some(PgTimeZone::parse(word).ok()?),
             _ => return None,
         }
         Some(Ok(()))
     }
 
-    fn take_date(&mut self, word: &str) -> Option<()> {
-        if word.len() == 8 && number(word).is_some() {
-            self.numbers.extend([number(&word[..4])?, number(&word[4..6])?, number(&word[6..])?]);
+    fn parse_date(&mut self, word: &str) -> Option<()> {
+        if word.len() == 8 && parse_digits(word).is_some() {
+            self.numbers.extend([
+                parse_digits(&word[..4])?,
+                parse_digits(&word[4..6])?,
+                parse_digits(&word[6..])?,
+            ]);
             return Some(());
         }
         let word =
             word.strip_suffix('z').inspect(|_| self.zone = Some(PgTimeZone::UTC)).unwrap_or(word);
         for part in word.split(['-', '/', '.']) {
-            match place_among(&MONTHS, part) {
+            match find_name_index(&MONTHS, part) {
                 Some(month) if self.month.is_none() => self.month = Some(month),
-                _ => self.numbers.push(number(part).filter(|_| self.numbers.len() < 3)?),
+                _ => self.numbers.push(parse_digits(part).filter(|_| self.numbers.len() < 3)?),
             }
         }
         Some(())
     }
 
     /// Parses a time of day and any time zone attached to it.
-    fn take_clock(&mut self, word: &str) -> Option<Result<()>> {
+    fn parse_time_of_day(&mut self, word: &str) -> Option<Result<()>> {
         let end = word.find(|letter: char| !letter.is_ascii_digit() && !":.".contains(letter));
         let (time, rest) = word.split_at(end.unwrap_or(word.len()));
         let parts: Vec<&str> = if time.contains(':') {
@@ -251,16 +267,16 @@ impl DateTimeParts {
             [hour, minute, seconds] => (hour, minute, seconds.parse().ok()?),
             _ => return None,
         };
-        match clock(number(hour)?.0, number(minute)?.0, seconds) {
-            Ok(micros) if self.clock.is_none() => self.clock = Some(micros),
+        match micros_from_hms(parse_digits(hour)?.0, parse_digits(minute)?.0, seconds) {
+            Ok(micros) if self.time_of_day.is_none() => self.time_of_day = Some(micros),
             Ok(_) => return None,
             Err(error) => return Some(Err(error)),
         }
-        if rest.is_empty() { Some(Ok(())) } else { self.take(rest) }
+        if rest.is_empty() { Some(Ok(())) } else { self.parse_word(rest) }
     }
 
     /// Assembles the date. Numeric dates are month-day-year, unless the year comes first.
-    fn date(&self) -> Option<Result<i64>> {
+    fn assemble_date(&self) -> Option<Result<i64>> {
         let ((year, digits), month, of_month) = match (self.month, &self.numbers[..]) {
             (None, &[year, month, day]) if year.1 > 2 => (year, month.0, day.0),
             (None, &[month, day, year]) => (year, month.0, day.0),
@@ -275,6 +291,6 @@ impl DateTimeParts {
         } else {
             1_900
         };
-        Some(day(year + century, month, of_month))
+        Some(micros_from_ymd(year + century, month, of_month))
     }
 }

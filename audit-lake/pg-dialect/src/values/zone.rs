@@ -6,7 +6,7 @@ use datafusion::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::time::{DAY, HOUR, MINUTE, SECOND};
-use crate::error::{INVALID_VALUE, fault, quoted};
+use crate::error::{INVALID_VALUE, pg_error, quote_value};
 
 /// Time zone abbreviations accepted in input, each with its fixed UTC offset in hours.
 const ABBREVIATIONS: [(&str, i64); 23] = [
@@ -60,7 +60,7 @@ impl PgTimeZone {
 
     /// Parses a value of the `TimeZone` setting: a name such as `Europe/Berlin`, or a POSIX
     /// specification, where `UTC+2` is two hours behind UTC.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_setting(name: &str) -> Option<Self> {
         if name.eq_ignore_ascii_case("utc") {
             return Some(Self::UTC);
         }
@@ -73,22 +73,23 @@ impl PgTimeZone {
             Some(rest) => rest.split_once('>')?.1,
             None => name.trim_start_matches(|letter: char| letter.is_ascii_alphabetic()),
         };
-        offset(behind)
+        parse_utc_offset(behind)
             .filter(|_| behind.len() <= 3 || behind.contains(':'))
             .map(|behind| Self::Fixed(-behind))
     }
 
     /// Parses a zone as `AT TIME ZONE` does, including abbreviations.
-    pub(crate) fn read(name: &str) -> Result<Self> {
+    pub(crate) fn parse(name: &str) -> Result<Self> {
         let short = ABBREVIATIONS.iter().find(|(short, _)| short.eq_ignore_ascii_case(name));
-        let zone = short.map(|(_, hours)| Self::Fixed(hours * HOUR)).or_else(|| Self::named(name));
+        let zone =
+            short.map(|(_, hours)| Self::Fixed(hours * HOUR)).or_else(|| Self::from_setting(name));
         zone.ok_or_else(|| {
-            fault(INVALID_VALUE, format!("time zone {} not recognized", quoted(name)))
+            pg_error(INVALID_VALUE, format!("time zone {} not recognized", quote_value(name)))
         })
     }
 
     /// Returns the name that DataFusion uses for this zone.
-    pub fn name(self) -> String {
+    pub fn datafusion_name(self) -> String {
         match self {
             Self::Named(zone) => zone.name().to_owned(),
             Self::UTC => "UTC".to_owned(),
@@ -99,13 +100,13 @@ impl PgTimeZone {
         }
     }
 
-    /// Parses the result of [`Self::name`].
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
-        offset(name).map(Self::Fixed).or_else(|| Self::named(name))
+    /// Parses the result of [`Self::datafusion_name`].
+    pub(crate) fn from_datafusion_name(name: &str) -> Option<Self> {
+        parse_utc_offset(name).map(Self::Fixed).or_else(|| Self::from_setting(name))
     }
 
     /// Returns the UTC offset at an instant, in microseconds.
-    pub(crate) fn ahead(self, moment: i64) -> i64 {
+    pub(crate) fn utc_offset_at(self, moment: i64) -> i64 {
         match self {
             Self::Fixed(ahead) => ahead,
             Self::Named(zone) => {
@@ -118,35 +119,38 @@ impl PgTimeZone {
 
     /// Returns the UTC offset if it is certain to be constant between the two `ends`. Relies on no
     /// zone changing its offset and changing it back within one day.
-    pub(crate) fn ahead_throughout(self, ends: impl FnOnce() -> Option<(i64, i64)>) -> Option<i64> {
+    pub(crate) fn constant_utc_offset(
+        self,
+        ends: impl FnOnce() -> Option<(i64, i64)>,
+    ) -> Option<i64> {
         if let Self::Fixed(ahead) = self {
             return Some(ahead);
         }
         let (first, last) = ends().filter(|(first, last)| last.saturating_sub(*first) < DAY)?;
-        Some(self.ahead(first)).filter(|ahead| *ahead == self.ahead(last))
+        Some(self.utc_offset_at(first)).filter(|ahead| *ahead == self.utc_offset_at(last))
     }
 
     /// Converts an instant to local time.
-    pub(crate) fn local(self, moment: i64) -> i64 {
-        moment.saturating_add(self.ahead(moment))
+    pub(crate) fn to_local(self, moment: i64) -> i64 {
+        moment.saturating_add(self.utc_offset_at(moment))
     }
 
     /// Converts local time to an instant. An ambiguous time resolves to its second occurrence. A
     /// skipped time uses the offset from before the transition.
-    pub(crate) fn moment(self, local: i64) -> i64 {
-        let Self::Named(zone) = self else { return local.saturating_sub(self.ahead(0)) };
+    pub(crate) fn to_utc(self, local: i64) -> i64 {
+        let Self::Named(zone) = self else { return local.saturating_sub(self.utc_offset_at(0)) };
         let shown = DateTime::from_timestamp_micros(local).unwrap_or_default().naive_utc();
         local.saturating_sub(match zone.offset_from_local_datetime(&shown) {
             MappedLocalTime::Single(offset) | MappedLocalTime::Ambiguous(_, offset) => {
                 i64::from(offset.fix().local_minus_utc()) * SECOND
             }
-            MappedLocalTime::None => self.ahead(local.saturating_sub(DAY)),
+            MappedLocalTime::None => self.utc_offset_at(local.saturating_sub(DAY)),
         })
     }
 }
 
 /// Parses an offset such as `+02`, `-0330` or `5:45:30` into microseconds.
-pub(super) fn offset(text: &str) -> Option<i64> {
+pub(super) fn parse_utc_offset(text: &str) -> Option<i64> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let parts: Vec<&str> = match digits.len() {
         3 | 4 if !digits.contains(':') => {

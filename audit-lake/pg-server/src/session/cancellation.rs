@@ -9,7 +9,7 @@ use datafusion::error::{DataFusionError, Result};
 use futures::FutureExt;
 use pgwire::api::ConnectionHandle;
 use tokio_util::sync::CancellationToken;
-use writ_lake_pg_dialect::error::{ENDED, INTERNAL, fault};
+use writ_lake_pg_dialect::error::{ENDED, INTERNAL, pg_error};
 use writ_lake_store::delta::table::MERGED_KEPT;
 
 /// The time limit for one statement, including the time that the client takes to read the result.
@@ -52,10 +52,10 @@ pub(super) async fn end_of_statement(
 pub(super) async fn survive<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
         let text = "the query engine aborted this statement, possibly because it ran out of memory; query less data at a time";
-        Err(fault(INTERNAL, text))
+        Err(pg_error(INTERNAL, text))
     })
 }
 
 fn ended(text: String) -> DataFusionError {
-    fault(ENDED, text)
+    pg_error(ENDED, text)
 }

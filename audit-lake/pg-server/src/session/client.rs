@@ -155,7 +155,7 @@ impl ClientConnection {
                 name.replace('\0', ""),
                 0,
                 0,
-                kind.wire().oid(),
+                kind.to_wire().oid(),
                 -1,
                 -1,
                 formats.is_binary(at).into(),

@@ -6,11 +6,11 @@ use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::{fault, quoted, unsupported};
-use writ_lake_pg_dialect::functions::in_quotes;
+use writ_lake_pg_dialect::error::{pg_error, quote_value, unsupported};
+use writ_lake_pg_dialect::functions::quote_ident;
 use writ_lake_pg_dialect::tokens::syntax_error;
-use writ_lake_pg_dialect::values::text::truth;
-use writ_lake_pg_dialect::{BoundedDialect, SettingChange, read_only, tokens};
+use writ_lake_pg_dialect::values::text::parse_bool;
+use writ_lake_pg_dialect::{BoundedDialect, SettingChange, read_only_error, tokens};
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::copy_out::CopyOutOptions;
@@ -158,9 +158,9 @@ impl CommandParser<'_> {
         let near = if self.is_at_end() {
             "end of input".to_owned()
         } else {
-            format!("or near {}", quoted(&self.0.peek_token_ref().to_string()))
+            format!("or near {}", quote_value(&self.0.peek_token_ref().to_string()))
         };
-        fault(SYNTAX_ERROR, format!("syntax error at {near}"))
+        pg_error(SYNTAX_ERROR, format!("syntax error at {near}"))
     }
 
     fn is(&self, at: usize, word: &str) -> bool {
@@ -242,7 +242,7 @@ impl CommandParser<'_> {
 
     fn query(&mut self) -> Result<Box<Query>> {
         if WRITING.iter().any(|word| self.is(0, word)) {
-            return Err(read_only());
+            return Err(read_only_error());
         }
         let begins = ["select", "with", "values"].iter().any(|word| self.is(0, word))
             || self.0.peek_token_ref().token == Token::LParen;
@@ -325,7 +325,7 @@ impl CommandParser<'_> {
             (self.one_of(&["analyze", "analyse"]).is_some(), self.take("verbose"));
         if !self.is(1, "select") && self.mark(&Token::LParen) {
             for (name, value) in self.enclosed(|words| Ok((words.name()?, words.said()?)))? {
-                let is_on = value.as_deref().and_then(truth).unwrap_or(true);
+                let is_on = value.as_deref().and_then(parse_bool).unwrap_or(true);
                 match name.as_str() {
                     "analyze" => analyze = is_on,
                     "verbose" => verbose = is_on,
@@ -345,21 +345,21 @@ impl CommandParser<'_> {
             self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
             query
         } else {
-            let mut table = vec![in_quotes(&self.name()?)];
+            let mut table = vec![quote_ident(&self.name()?)];
             while self.mark(&Token::Period) {
-                table.push(in_quotes(&self.name()?));
+                table.push(quote_ident(&self.name()?));
             }
             let columns = if self.mark(&Token::LParen) {
-                self.enclosed(|words| Ok(in_quotes(&words.name()?)))?.join(", ")
+                self.enclosed(|words| Ok(quote_ident(&words.name()?)))?.join(", ")
             } else {
                 "*".to_owned()
             };
             let text = format!("SELECT {columns} FROM {}", table.join("."));
             super::limits::check(&text)?;
-            Box::new(tokens::query(&text)?)
+            Box::new(tokens::parse_query(&text)?)
         };
         if !self.take("to stdout") {
-            return Err(read_only());
+            return Err(read_only_error());
         }
         self.take("with");
         self.1 = Some(query);
@@ -432,9 +432,9 @@ impl CommandParser<'_> {
     fn show(&mut self) -> Result<SessionCommand> {
         let text = match self.setting()?.as_str() {
             "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
-            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), in_quotes(settings::spelled(name))),
+            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), quote_ident(settings::spelled(name))),
         };
-        self.1 = Some(Box::new(tokens::query(&text)?));
+        self.1 = Some(Box::new(tokens::parse_query(&text)?));
         Ok(SessionCommand::Query(QueryPurpose::Show))
     }
 
@@ -452,7 +452,7 @@ impl CommandParser<'_> {
         let value = match self.take("default") || name == "timezone" && self.take("local") {
             true => None,
             false if name == "search_path" => {
-                Some(self.list(|words| Ok(in_quotes(&words.value()?)))?.join(", "))
+                Some(self.list(|words| Ok(quote_ident(&words.value()?)))?.join(", "))
             }
             false => Some(self.list(Self::value)?.join(", ")),
         };

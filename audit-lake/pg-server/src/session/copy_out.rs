@@ -7,9 +7,9 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::copy::{CopyDone, CopyOutResponse};
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::{INVALID_VALUE, fault, quoted, unsupported};
+use writ_lake_pg_dialect::error::{INVALID_VALUE, pg_error, quote_value, unsupported};
 use writ_lake_pg_dialect::values::PgTimeZone;
-use writ_lake_pg_dialect::values::text::truth;
+use writ_lake_pg_dialect::values::text::parse_bool;
 use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
 
 use super::commands::CommandParser;
@@ -81,9 +81,9 @@ impl CopyOutOptions {
             _ => Err(unsupported(format!("a COPY {name} that is not a single one-byte character"))),
         };
         let invalid = || {
-            fault(
+            pg_error(
                 INVALID_VALUE,
-                format!("COPY {name} cannot be {}", quoted(value.unwrap_or_default())),
+                format!("COPY {name} cannot be {}", quote_value(value.unwrap_or_default())),
             )
         };
         match (name, value) {
@@ -95,14 +95,16 @@ impl CopyOutOptions {
             ("quote", _) => self.quote = letter()?,
             ("escape", _) => self.escape = letter()?,
             ("null", Some(null)) => self.null = Some(null.to_owned()),
-            ("header", _) => self.header = value.map_or(Some(true), truth).ok_or_else(invalid)?,
+            ("header", _) => {
+                self.header = value.map_or(Some(true), parse_bool).ok_or_else(invalid)?
+            }
             ("encoding", Some(name))
                 if ["utf8", "utf-8"].contains(&name.to_lowercase().as_str()) => {}
             ("encoding", _) => return Err(unsupported("encodings other than UTF8")),
             _ => {
-                return Err(fault(
+                return Err(pg_error(
                     SYNTAX_ERROR,
-                    format!("COPY option {} not recognized", quoted(name)),
+                    format!("COPY option {} not recognized", quote_value(name)),
                 ));
             }
         }
@@ -129,7 +131,7 @@ impl CopyOutOptions {
             is_escape
         };
         if is_taken || "\r\n".contains(delimiter) || null.contains(['\r', '\n', delimiter]) {
-            return Err(fault(
+            return Err(pg_error(
                 INVALID_VALUE,
                 "the COPY delimiter, quote and NULL string must not conflict with each other, with escape sequences or with line endings",
             ));
@@ -219,7 +221,10 @@ pub(super) async fn send(
     if let Some(unknown) =
         style.forced.iter().flatten().find(|name| !names.iter().flatten().any(|its| its == *name))
     {
-        return Err(fault(UNDEFINED_COLUMN, format!("column {} does not exist", quoted(unknown))));
+        return Err(pg_error(
+            UNDEFINED_COLUMN,
+            format!("column {} does not exist", quote_value(unknown)),
+        ));
     }
     let is_forced = |name: &String| {
         style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))

@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use writ_lake_pg_dialect::MARK;
-use writ_lake_pg_dialect::error::{fault, unsupported};
+use writ_lake_pg_dialect::error::{pg_error, unsupported};
 use writ_model::sqlstate::TOO_LARGE;
 
 /// The maximum length of a query string, in bytes.
@@ -103,7 +103,7 @@ pub(super) fn check_kept(what: &str, sizes: impl Iterator<Item = usize>) -> Resu
 }
 
 fn too_large(text: String) -> DataFusionError {
-    fault(TOO_LARGE, text)
+    pg_error(TOO_LARGE, text)
 }
 
 /// The token counts of one level of parentheses.

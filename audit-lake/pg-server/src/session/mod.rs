@@ -124,7 +124,7 @@ impl SqlSessions {
         let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
-                client.refuse("FATAL", &PgError::of(&error));
+                client.refuse("FATAL", &PgError::from_datafusion(&error));
                 return client.flush().await;
             }
         };

@@ -7,7 +7,7 @@
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::Query;
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::fault;
+use writ_lake_pg_dialect::error::pg_error;
 use writ_lake_pg_dialect::tokens;
 use writ_lake_pg_dialect::tokens::StatementTokens;
 use writ_model::sqlstate::TOO_LARGE;
@@ -32,7 +32,7 @@ fn of(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>
         return Ok(vec![ParsedCommand { text: text.to_owned(), command: SessionCommand::Empty }]);
     }
     if pieces.len() > STATEMENTS_MAX {
-        return Err(fault(
+        return Err(pg_error(
             TOO_LARGE,
             format!(
                 "a query string may have at most {STATEMENTS_MAX} statements; send them in smaller batches"
@@ -49,7 +49,7 @@ fn of(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>
 }
 
 fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
-    limits::check(text).and_then(|()| tokens::pieces(text))
+    limits::check(text).and_then(|()| tokens::split_statements(text))
 }
 
 /// Parses a query string in the session process. Returns `None` if a runner must parse it.
@@ -73,7 +73,7 @@ pub(super) fn statements(text: &str) -> Result<Vec<ParsedCommand>> {
 
 /// Parses a single statement again in a runner, and returns it with its query.
 pub(super) fn query(text: &str) -> Result<Option<(SessionCommand, Box<Query>)>> {
-    let Ok([piece]) = <[_; 1]>::try_from(tokens::pieces(text)?) else { return Ok(None) };
+    let Ok([piece]) = <[_; 1]>::try_from(tokens::split_statements(text)?) else { return Ok(None) };
     let (command, query) = SessionCommand::read(piece.tokens)?;
     Ok(query.map(|query| (command, query)))
 }

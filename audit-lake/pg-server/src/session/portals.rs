@@ -8,9 +8,9 @@ use pgwire::api::Type;
 use pgwire::messages::PgWireBackendMessage as Said;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
-use writ_lake_pg_dialect::error::{fault, quoted};
+use writ_lake_pg_dialect::error::{pg_error, quote_value};
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
-use writ_lake_pg_dialect::{SettingChange, StatementContext, now};
+use writ_lake_pg_dialect::{SettingChange, StatementContext, now_micros};
 use writ_lake_query::plan::result_limits::rows_at_once;
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
@@ -99,7 +99,7 @@ impl Portal {
 }
 
 pub(super) fn no_portal(name: &str) -> DataFusionError {
-    fault(UNKNOWN_PORTAL, format!("cursor {} does not exist", quoted(name)))
+    pg_error(UNKNOWN_PORTAL, format!("cursor {} does not exist", quote_value(name)))
 }
 
 impl Session {
@@ -124,7 +124,7 @@ impl Session {
             text: statement.text.clone(),
             scene: StatementContext {
                 zone: self.settings.zone(),
-                began: (self.transaction().began, now()),
+                began: (self.transaction().began, now_micros()),
                 settings: self.settings.all(),
                 who: self.who.clone(),
             },
@@ -153,7 +153,7 @@ impl Session {
                 statement.oids.resize(statement.parameters.len(), 0);
                 let all = statement.oids.iter_mut().zip(&statement.parameters);
                 for (oid, kind) in all.filter(|(oid, _)| [0, Type::UNKNOWN.oid()].contains(oid)) {
-                    *oid = kind.wire().oid();
+                    *oid = kind.to_wire().oid();
                 }
                 let is_answered = matches!(
                     statement.command,
@@ -199,7 +199,7 @@ impl Session {
             return Ok(portal);
         };
         if planned.parameters.len() > values.len() {
-            return Err(fault(
+            return Err(pg_error(
                 SqlState("42P02"),
                 format!("there is no parameter ${}", planned.parameters.len()),
             ));
@@ -208,7 +208,7 @@ impl Session {
             !said
                 .iter()
                 .zip(&planned.columns)
-                .all(|((_, said), (_, kind))| said.wire() == kind.wire())
+                .all(|((_, said), (_, kind))| said.to_wire() == kind.to_wire())
         }) {
             return Err(writ_lake_pg_dialect::error::unsupported(
                 "a statement whose result column types change with these parameter values; write a cast",
@@ -231,9 +231,9 @@ impl Session {
 
     pub(super) fn keep(&mut self, name: String, mut portal: Portal) -> Result<()> {
         if self.portals.contains_key(&name) {
-            return Err(fault(
+            return Err(pg_error(
                 SqlState("42P03"),
-                format!("cursor {} already exists", quoted(&name)),
+                format!("cursor {} already exists", quote_value(&name)),
             ));
         }
         limits::check_kept(
@@ -320,7 +320,7 @@ impl Session {
                 };
             }
             SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
-                return Err(fault(SqlState("55000"), "this portal has run already"));
+                return Err(pg_error(SqlState("55000"), "this portal has run already"));
             }
             SessionCommand::Query(QueryPurpose::Copy(style)) => {
                 let count = self.send(portal, None, RowEncoding::Copy(style.clone())).await?;
@@ -422,7 +422,7 @@ impl Session {
                 self.settings = self.transaction().roll_back_to(name)?
             }
             SessionCommand::DiscardAll if self.transaction().is_block() => {
-                return Err(fault(
+                return Err(pg_error(
                     SqlState("25001"),
                     "DISCARD ALL cannot run inside a transaction block",
                 ));
@@ -434,9 +434,9 @@ impl Session {
             SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
             SessionCommand::Deallocate(Some(name)) => {
                 self.statements.remove(name).ok_or_else(|| {
-                    fault(
+                    pg_error(
                         UNKNOWN_STATEMENT,
-                        format!("prepared statement {} does not exist", quoted(name)),
+                        format!("prepared statement {} does not exist", quote_value(name)),
                     )
                 })?;
             }

@@ -17,8 +17,8 @@ use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
-use writ_lake_pg_dialect::error::{PgError, fault, quoted, unsupported};
-use writ_lake_pg_dialect::now;
+use writ_lake_pg_dialect::error::{PgError, pg_error, quote_value, unsupported};
+use writ_lake_pg_dialect::now_micros;
 use writ_lake_pg_dialect::values::PgType;
 use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
@@ -85,7 +85,7 @@ impl Session {
 
     /// Returns the current transaction, starting an implicit one if there is none.
     pub(super) fn transaction(&mut self) -> &mut Transaction {
-        self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now()))
+        self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now_micros()))
     }
 
     /// Ends the transaction and closes all portals except held cursors.
@@ -101,7 +101,7 @@ impl Session {
     /// error.
     fn settle(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
-        self.client.refuse("ERROR", &PgError::of(&error));
+        self.client.refuse("ERROR", &PgError::from_datafusion(&error));
         match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
             Some(block) => block.status = TransactionStatus::Error,
             None => self.end_transaction(false),
@@ -131,7 +131,7 @@ impl Session {
     /// Refuses a command that is not allowed because the transaction has failed.
     pub(super) fn admit(&mut self, command: &SessionCommand) -> Result<()> {
         if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
-            return Err(fault(
+            return Err(pg_error(
                 FAILED_TRANSACTION,
                 "current transaction is aborted, commands ignored until end of transaction block",
             ));
@@ -227,7 +227,7 @@ impl Session {
                 self.client.say(&Said::CloseComplete(CloseComplete::new()));
             }
             _ => {
-                return Err(fault(
+                return Err(pg_error(
                     PROTOCOL_VIOLATION,
                     "this message type is not allowed in a read-only session",
                 ));
@@ -245,12 +245,12 @@ impl Session {
         let mut all = self.asker.read(&parse.query).await?;
         let mut statement =
             all.pop().filter(|_| all.is_empty()).map(PreparedStatement::new).ok_or_else(|| {
-                fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
+                pg_error(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
             })?;
         if self.statements.contains_key(&name) {
-            return Err(fault(
+            return Err(pg_error(
                 SqlState("42P05"),
-                format!("prepared statement {} already exists", quoted(&name)),
+                format!("prepared statement {} already exists", quote_value(&name)),
             ));
         }
         self.admit(&statement.command)?;
@@ -265,7 +265,7 @@ impl Session {
             _ if *oid == 0 => Ok(PgType::Unknown),
             wire => wire
                 .as_ref()
-                .and_then(PgType::of_wire)
+                .and_then(PgType::from_wire)
                 .ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}"))),
         };
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
@@ -279,7 +279,10 @@ impl Session {
 
     fn prepared(&self, name: &str) -> Result<Arc<PreparedStatement>> {
         self.statements.get(name).cloned().ok_or_else(|| {
-            fault(UNKNOWN_STATEMENT, format!("prepared statement {} does not exist", quoted(name)))
+            pg_error(
+                UNKNOWN_STATEMENT,
+                format!("prepared statement {} does not exist", quote_value(name)),
+            )
         })
     }
 
@@ -290,7 +293,7 @@ impl Session {
         );
         let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
         if bind.parameters.len() != count || !formats.fit(count) {
-            return Err(fault(
+            return Err(pg_error(
                 PROTOCOL_VIOLATION,
                 format!(
                     "bind message supplies {} parameters, but the statement requires {count}",
@@ -311,7 +314,7 @@ impl Session {
             )
             .await?;
         if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
-            return Err(fault(
+            return Err(pg_error(
                 PROTOCOL_VIOLATION,
                 "the number of result formats in the bind message does not match the number of result columns",
             ));

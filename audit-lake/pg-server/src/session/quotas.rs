@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use datafusion::error::Result;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use writ_lake_pg_dialect::error::fault;
+use writ_lake_pg_dialect::error::pg_error;
 use writ_model::sqlstate::TOO_LARGE;
 
 /// The maximum number of concurrent statements per person. Further statements wait.
@@ -134,7 +134,7 @@ impl PersonQuota {
                 "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints in total (half of the memory that other users leave free); close some",
                 most as f64 / MIB as f64
             );
-            return Err(fault(TOO_LARGE, text));
+            return Err(pg_error(TOO_LARGE, text));
         }
         *all += bytes;
         self.kept_bytes.store(theirs + bytes, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use datafusion::error::{DataFusionError, Result};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use writ_lake_pg_dialect::error::{DISK_FULL, NEARLY_FULL, OUT_OF_MEMORY, fault};
+use writ_lake_pg_dialect::error::{DISK_FULL, NEARLY_FULL, OUT_OF_MEMORY, pg_error};
 use writ_lake_query::memory::resident_memory::{RESIDENT_BYTES_MAX, ResidentSizes, outgrown};
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_model::sqlstate::SqlState;
@@ -97,11 +97,11 @@ impl From<RunnerFailure> for DataFusionError {
     fn from(why: RunnerFailure) -> Self {
         match why {
             RunnerFailure::Failed(error) => error,
-            RunnerFailure::Bystander => fault(
+            RunnerFailure::Bystander => pg_error(
                 SYSTEM_ERROR,
                 "the result is incomplete: the process that ran this statement was killed because another statement in it did not stop; try again",
             ),
-            RunnerFailure::Lost => fault(
+            RunnerFailure::Lost => pg_error(
                 SYSTEM_ERROR,
                 "the process that ran this statement has exited; try again, and check the lake's log if the problem persists",
             ),
@@ -110,7 +110,7 @@ impl From<RunnerFailure> for DataFusionError {
 }
 
 fn too_large() -> RunnerFailure {
-    RunnerFailure::Failed(fault(
+    RunnerFailure::Failed(pg_error(
         OUT_OF_MEMORY,
         format!(
             "canceling statement: the lake's SQL process exceeded its limit of {} MiB of memory; query a shorter period, fewer columns or smaller windows, or try again when other statements have finished",
@@ -121,13 +121,13 @@ fn too_large() -> RunnerFailure {
 
 fn unreachable(error: impl std::fmt::Display) -> RunnerFailure {
     let text = format!("no process is available to run this statement: {error}; try again later");
-    RunnerFailure::Failed(fault(SYSTEM_ERROR, text))
+    RunnerFailure::Failed(pg_error(SYSTEM_ERROR, text))
 }
 
 async fn lost(lease: Option<&RunnerLease>) -> RunnerFailure {
     let Some(lease) = lease else { return RunnerFailure::Lost };
     match lease.lost().await {
-        Some(KillReason::DiskFull) => RunnerFailure::Failed(fault(DISK_FULL, NEARLY_FULL)),
+        Some(KillReason::DiskFull) => RunnerFailure::Failed(pg_error(DISK_FULL, NEARLY_FULL)),
         Some(KillReason::Stubborn) => RunnerFailure::Bystander,
         Some(KillReason::TooLarge) => too_large(),
         None => RunnerFailure::Lost,

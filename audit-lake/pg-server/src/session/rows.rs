@@ -16,8 +16,8 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::{OUT_OF_MEMORY, PgError, fault};
-use writ_lake_pg_dialect::unmarked;
+use writ_lake_pg_dialect::error::{OUT_OF_MEMORY, PgError, pg_error};
+use writ_lake_pg_dialect::strip_name_suffixes;
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType, PgValue, ValueReader, binary, text};
 use writ_lake_query::plan::join_sides;
 use writ_lake_query::plan::join_sides::JoinMeasurement;
@@ -81,7 +81,9 @@ pub(super) struct ResultRows {
 /// Removes internal name suffixes from `EXPLAIN` output.
 fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
     let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
-        Some(texts) => Arc::new(texts.iter().map(|it| it.map(unmarked)).collect::<StringArray>()),
+        Some(texts) => {
+            Arc::new(texts.iter().map(|it| it.map(strip_name_suffixes)).collect::<StringArray>())
+        }
         None => Arc::clone(column),
     };
     Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
@@ -152,7 +154,7 @@ impl ResultRows {
                 batch
                     .columns()
                     .iter()
-                    .map(|column| ValueReader::of(column, zone))
+                    .map(|column| ValueReader::from_array(column, zone))
                     .collect::<Result<_>>()?,
                 0..batch.num_rows(),
             );
@@ -176,7 +178,7 @@ impl ResultRows {
             let value = column.get(row)?;
             bytes += value.items().iter().chain([&value]).map(|part| 1 + part.bytes().len()).sum::<usize>();
             if bytes > ROW_BYTES_MAX {
-                return Err(fault(TOO_LARGE, format!("a row may have at most {ROW_BYTES_MAX} bytes; select fewer or shorter columns")));
+                return Err(pg_error(TOO_LARGE, format!("a row may have at most {ROW_BYTES_MAX} bytes; select fewer or shorter columns")));
             }
             Ok((value, kind))
         })
@@ -192,10 +194,10 @@ impl ResultRows {
         out.put_u16(self.columns.len() as u16);
         self.values(row).enumerate().try_for_each(|(at, value)| {
             let (value, kind) = value?;
-            binary::framed(&value, out, |out| match formats.is_binary(at) {
+            binary::write_length_prefixed(&value, out, |out| match formats.is_binary(at) {
                 true => binary::write(&value, kind, out),
                 false => {
-                    text::write(&value, kind, self.zone).map(|text| out.put_slice(text.as_bytes()))
+                    text::format(&value, kind, self.zone).map(|text| out.put_slice(text.as_bytes()))
                 }
             })
         })
@@ -205,7 +207,7 @@ impl ResultRows {
     pub(super) fn texts(&self, row: usize) -> Result<Vec<Option<String>>> {
         let written = |(value, kind): (PgValue<'_>, _)| {
             (!value.is_null())
-                .then(|| Ok(text::write(&value, kind, self.zone)?.into_owned()))
+                .then(|| Ok(text::format(&value, kind, self.zone)?.into_owned()))
                 .transpose()
         };
         self.values(row).map(|value| written(value?)).collect()
@@ -214,7 +216,8 @@ impl ResultRows {
 
 fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
     answer.as_ref().is_err_and(|error| {
-        PgError::of(error).state == OUT_OF_MEMORY && error.to_string().contains(wanted_by)
+        PgError::from_datafusion(error).state == OUT_OF_MEMORY
+            && error.to_string().contains(wanted_by)
     })
 }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use writ_lake_pg_dialect::error::{INTERNAL, external, fault};
+use writ_lake_pg_dialect::error::{INTERNAL, external, pg_error};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
 use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
 use writ_lake_query::plan::pin_snapshot::at_one_moment;
@@ -161,7 +161,7 @@ impl QueryExecutor {
     ) -> Result<(PlanSummary, ResultRows)> {
         let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
         let Some((SessionCommand::Query(purpose), query)) = parsing::query(&text)? else {
-            return Err(fault(INTERNAL, "a runner received a statement that is not a query"));
+            return Err(pg_error(INTERNAL, "a runner received a statement that is not a query"));
         };
         let following = matches!(purpose, QueryPurpose::Answer)
             .then(|| query_report::following(&query))
@@ -170,19 +170,19 @@ impl QueryExecutor {
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(rows_at_once);
         caller.asking = LakeReadFlag::of(config);
-        stop.of(&mut state);
+        stop.install(&mut state);
         let parameters = parameters.into_iter().map(|given| read(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
             writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            return Err(fault(
+            return Err(pg_error(
                 TOO_LARGE,
                 format!("a result may have at most {COLUMNS_MAX} columns"),
             ));
         }
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
-            planned = planned.explained(verbose, analyze)?;
+            planned = planned.into_explain(verbose, analyze)?;
         }
         let (columns, PlannedQuery { mut plan, parameters, changes, settings }) =
             (planned.columns(), planned);
@@ -214,9 +214,11 @@ fn read(
     let value = match &bytes {
         None => PgValue::Null,
         Some(bytes) if is_binary => binary::read(bytes, &kind)?,
-        Some(bytes) => text::read(binary::utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?,
+        Some(bytes) => {
+            text::parse(binary::decode_utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?
+        }
     };
-    Ok(QueryParameter { value: value.owned(), kind })
+    Ok(QueryParameter { value: value.into_owned(), kind })
 }
 
 /// Sends the requested rows and returns their number.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use writ_lake_pg_dialect::error::{PgError, fault};
+use writ_lake_pg_dialect::error::{PgError, pg_error};
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
 use writ_lake_pg_dialect::{SettingChange, StatementContext};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
@@ -120,7 +120,7 @@ pub(super) enum RunnerReply {
 
 impl RunnerReply {
     pub(super) fn of(error: &DataFusionError) -> Self {
-        let PgError { state, mut text } = PgError::of(error);
+        let PgError { state, mut text } = PgError::from_datafusion(error);
         text.truncate(text.floor_char_boundary(ERROR_BYTES_MAX));
         Self::Failed(state.0.to_owned(), text)
     }
@@ -131,7 +131,7 @@ impl RunnerReply {
             Some(said) => link.say_bytes(OURS, &said),
             None => say(
                 link,
-                &Self::of(&fault(
+                &Self::of(&pg_error(
                     TOO_LARGE,
                     "the statement contains too many settings or names; split it into smaller statements",
                 )),
@@ -147,7 +147,7 @@ pub(super) fn failure(state: String, text: String) -> DataFusionError {
     let mut known = KNOWN.lock();
     let state = known.get(state.as_str()).copied().unwrap_or_else(|| state.leak());
     known.insert(state);
-    fault(SqlState(state), text)
+    pg_error(SqlState(state), text)
 }
 
 pub(super) fn say(link: &mut MessageStream, message: &impl Serialize) {

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use datafusion::error::Result;
 use writ_lake_pg_dialect::SettingChange;
-use writ_lake_pg_dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use writ_lake_pg_dialect::error::{
+    INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported,
+};
 use writ_lake_pg_dialect::values::PgTimeZone;
-use writ_lake_pg_dialect::values::text::truth;
+use writ_lake_pg_dialect::values::text::parse_bool;
 use writ_lake_pg_dialect::values::time::HOUR;
 use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
 
@@ -169,7 +171,7 @@ impl SessionSettings {
     }
 
     pub(super) fn zone(&self) -> PgTimeZone {
-        PgTimeZone::named(self.get("TimeZone")).unwrap_or(PgTimeZone::UTC)
+        PgTimeZone::from_setting(self.get("TimeZone")).unwrap_or(PgTimeZone::UTC)
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
@@ -186,18 +188,18 @@ impl SessionSettings {
         let (default, rule) = match known(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
-                return Err(fault(
+                return Err(pg_error(
                     REFUSED,
                     "DataFusion settings apply to all sessions and cannot be changed",
                 ));
             }
             None if name.contains('.') => ("", SettingRule::Any),
             None => {
-                return Err(fault(
+                return Err(pg_error(
                     UNDEFINED_OBJECT,
                     format!(
                         "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
-                        quoted(&name)
+                        quote_value(&name)
                     ),
                 ));
             }
@@ -210,7 +212,7 @@ impl SessionSettings {
         let is_one_more = known(&name).is_none()
             && self.session.len().max(self.local.len()) > ALL.len() + OWN_MAX;
         if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
-            return Err(fault(
+            return Err(pg_error(
                 TOO_LARGE,
                 format!(
                     "a session may have at most {OWN_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
@@ -241,23 +243,23 @@ impl SessionSettings {
 /// Validates a value and returns it as `SHOW` prints it.
 fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
     let invalid = |hint: &str| {
-        fault(
+        pg_error(
             INVALID_VALUE,
             format!(
                 "invalid value for parameter \"{name}\": {}; write it as {hint}",
-                quoted(value)
+                quote_value(value)
             ),
         )
     };
     let is = |known: &&str| known.eq_ignore_ascii_case(value);
     match rule {
         SettingRule::Fixed => {
-            Err(fault(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
+            Err(pg_error(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
         }
         SettingRule::Only(others)
             if is(&default)
                 || others.iter().any(is)
-                || truth(value).is_some_and(|it| Some(it) == truth(default)) =>
+                || parse_bool(value).is_some_and(|it| Some(it) == parse_bool(default)) =>
         {
             Ok(default.to_owned())
         }
@@ -292,12 +294,12 @@ fn zone(said: &str) -> Option<String> {
             if ahead == 0 {
                 "+00".to_owned()
             } else {
-                PgTimeZone::Fixed(ahead).name().trim_end_matches(":00").to_owned()
+                PgTimeZone::Fixed(ahead).datafusion_name().trim_end_matches(":00").to_owned()
             }
         };
         return Some(format!("<{}>{}", short(ahead), short(-ahead)));
     }
-    PgTimeZone::named(said).map(|zone| {
+    PgTimeZone::from_setting(said).map(|zone| {
         if let PgTimeZone::Named(known) = zone {
             known.name().to_owned()
         } else {

@@ -6,7 +6,7 @@
 
 use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
-use writ_lake_pg_dialect::error::{fault, quoted};
+use writ_lake_pg_dialect::error::{pg_error, quote_value};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::quotas::RetainedMemory;
@@ -52,7 +52,10 @@ impl Transaction {
         if self.is_block() {
             Ok(())
         } else {
-            Err(fault(SqlState("25P01"), format!("{what} can only be used in transaction blocks")))
+            Err(pg_error(
+                SqlState("25P01"),
+                format!("{what} can only be used in transaction blocks"),
+            ))
         }
     }
 
@@ -63,7 +66,7 @@ impl Transaction {
     ) -> Result<()> {
         self.needed_for("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
-            return Err(fault(
+            return Err(pg_error(
                 TOO_LARGE,
                 format!("a transaction may have at most {SAVEPOINTS_MAX} savepoints; release some"),
             ));
@@ -76,7 +79,7 @@ impl Transaction {
         self.needed_for("a savepoint")?;
         let found = self.savepoints.iter().rposition(|(its, _)| its == name);
         found.ok_or_else(|| {
-            fault(SqlState("3B001"), format!("savepoint {} does not exist", quoted(name)))
+            pg_error(SqlState("3B001"), format!("savepoint {} does not exist", quote_value(name)))
         })
     }
 

@@ -53,7 +53,7 @@ fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
     match <[_; 2]>::try_from(children) {
         // The first child is the build side; the second is the probe side.
         Ok([gathered, streamed]) if plan.name().ends_with("JoinExec") => {
-            let children = vec![gathered, SlicedProbe.around(streamed)];
+            let children = vec![gathered, SlicedProbe.wrap_plan(streamed)];
             let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
             plan.replace_children(children, same).map(Transformed::yes)
         }

@@ -100,7 +100,7 @@ impl JoinMeasurer {
     async fn smaller(&mut self, join: &Join) -> Result<Option<BuildSide>> {
         let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
-        let [left, right] = SemiJoinDedup::sides(join.join_type, sides, whole)
+        let [left, right] = SemiJoinDedup::wrap_lookup_side(join.join_type, sides, whole)
             .map(|side| execute_stream(side, self.state.task_ctx()));
         let (mut left, mut right) = ((0, BuildSide::Left, left?), (0, BuildSide::Right, right?));
         while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {

@@ -334,7 +334,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_function_makes_more_than_there_is_room_for() {
-        let (engine, functions) = (empty(), functions::names());
+        let (engine, functions) = (empty(), functions::callable_names());
         let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
         let (mut answered, mut refused) = (0, Vec::new());
         for name in functions {

@@ -30,7 +30,7 @@ use datafusion::physical_plan::filter_pushdown::{
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
-use writ_lake_pg_dialect::optimizer::physical::hinted;
+use writ_lake_pg_dialect::optimizer::physical::push_down_hints;
 
 /// The columns that hold lists of names, and may be searched behind the barrier.
 const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
@@ -217,7 +217,7 @@ impl ExecutionPlan for BarrierExec {
         let hints: Vec<_> = filters.filter(is_hint_of_columns).collect();
         let mut taken = FilterPushdownPropagation::all_unsupported(offered);
         if !hints.is_empty() {
-            let behind = hinted(Arc::clone(&self.behind), hints.clone(), config)?;
+            let behind = push_down_hints(Arc::clone(&self.behind), hints.clone(), config)?;
             taken.updated_node = Some(Arc::new(Self { behind, hints }) as _);
         }
         Ok(taken)

@@ -33,15 +33,15 @@ impl PhysicalOptimizerRule for ReserveWindowMemory {
         let count = |step: Arc<dyn ExecutionPlan>| {
             let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
             if let Some(window) = step.downcast_ref::<BoundedWindowAggExec>() {
-                let children = vec![YieldPerBatch.around(Arc::clone(window.input()))];
+                let children = vec![YieldPerBatch.wrap_plan(Arc::clone(window.input()))];
                 return step.replace_children(children, same).map(Transformed::yes);
             }
             let Some(window) = step.downcast_ref::<WindowAggExec>() else {
                 return Ok(Transformed::no(step));
             };
-            let children = vec![ReservedInput.around(Arc::clone(window.input()))];
+            let children = vec![ReservedInput.wrap_plan(Arc::clone(window.input()))];
             // Its output is one large batch, which a cursor may hold for a long time.
-            Ok(Transformed::yes(ReservedInput.around(step.replace_children(children, same)?)))
+            Ok(Transformed::yes(ReservedInput.wrap_plan(step.replace_children(children, same)?)))
         };
         Ok(plan.transform_up(count)?.data)
     }

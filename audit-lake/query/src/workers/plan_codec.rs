@@ -90,13 +90,13 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
             inputs.first().ok_or_else(|| internal_datafusion_err!("a plan node has no input"))?;
         if let Some(columns) = name.strip_prefix(SemiJoinDedup::NAME.as_bytes()) {
             return Ok(SemiJoinDedup(serde_json::from_slice(columns).map_err(external)?)
-                .around(Arc::clone(input)));
+                .wrap_plan(Arc::clone(input)));
         }
         Ok(match std::str::from_utf8(name) {
-            Ok(ReservedInput::NAME) => ReservedInput.around(Arc::clone(input)),
-            Ok(YieldPerBatch::NAME) => YieldPerBatch.around(Arc::clone(input)),
-            Ok(PropertyBarrier::NAME) => PropertyBarrier.around(Arc::clone(input)),
-            Ok(SlicedProbe::NAME) => SlicedProbe.around(Arc::clone(input)),
+            Ok(ReservedInput::NAME) => ReservedInput.wrap_plan(Arc::clone(input)),
+            Ok(YieldPerBatch::NAME) => YieldPerBatch.wrap_plan(Arc::clone(input)),
+            Ok(PropertyBarrier::NAME) => PropertyBarrier.wrap_plan(Arc::clone(input)),
+            Ok(SlicedProbe::NAME) => SlicedProbe.wrap_plan(Arc::clone(input)),
             _ => return not_impl_err!("a worker is older than its lake; upgrade the workers"),
         })
     }
@@ -118,7 +118,8 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
         {
             name.extend(node.name().bytes());
             let thinned = node.downcast_ref::<PassthroughExec<SemiJoinDedup>>();
-            thinned.map_or(Ok(()), |it| serde_json::to_writer(name, &it.way.0).map_err(external))
+            thinned
+                .map_or(Ok(()), |it| serde_json::to_writer(name, &it.strategy.0).map_err(external))
         } else {
             not_impl_err!("{} on a worker", node.name())
         }

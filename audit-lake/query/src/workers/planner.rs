@@ -101,7 +101,7 @@ async fn alone(
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
-    let planner = materialize::planner();
+    let planner = materialize::extended_planner();
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
     }
@@ -111,7 +111,7 @@ async fn alone(
         told.config_mut().set_extension(Arc::new(BatchSizeOverride::of(session)));
     }
     let planned = planner.create_physical_plan(plan, &told).await?;
-    Ok(BatchSizeOverride::of(state).around(planned))
+    Ok(BatchSizeOverride::of(state).wrap_plan(planned))
 }
 
 /// Returns true if the plan must fail when a scalar subquery returns several rows. On workers the
@@ -186,7 +186,7 @@ impl DistributableQuery {
     }
 
     async fn here(&self) -> Result<BatchStream> {
-        let planner = materialize::planner();
+        let planner = materialize::extended_planner();
         begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
     }
 
