@@ -132,7 +132,7 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().as_recorded());
     let ends = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
-    let begun = recorder.begin().await;
+    let begun = recorder.record_startup().await;
     let followed = follow(node, identity, follow_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.shared();
@@ -336,7 +336,7 @@ impl RunningLake {
         if let Some(lake) = self.lake.take() {
             lake.close().await?;
         }
-        self.chain_end_file.finish();
+        self.chain_end_file.mark_clean_shutdown();
         Ok(())
     }
 

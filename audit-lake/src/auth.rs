@@ -80,7 +80,11 @@ impl Authenticator for TokenAuthenticator {
         Ok(AuditorIdentity { token, scope })
     }
 
-    fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError> {
+    fn check_read_access(
+        &self,
+        identity: &AuditorIdentity,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
         let config = self.fresh_config(now)?;
         let AuditorIdentity { token, scope: begun_with } = identity;
         // C6: reading stops when the token is revoked or expires, or when the reader leaves the
@@ -199,10 +203,10 @@ mod tests {
         let world = World::new();
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("an auditor");
-        let reads = || world.authenticator.still_reads(&session, seconds_later(600));
+        let reads = || world.authenticator.check_read_access(&session, seconds_later(600));
         assert_eq!(reads(), Ok(()));
         world.last_contact.send_replace(LastContact::at(seconds_later(7_000)));
-        let at = |seconds| world.authenticator.still_reads(&session, seconds_later(seconds));
+        let at = |seconds| world.authenticator.check_read_access(&session, seconds_later(seconds));
         assert_eq!(at(7_199), Ok(()));
         assert!(matches!(at(7_800), Err(AuthError::BadToken(_))), "it ends with its token's time");
 
@@ -228,7 +232,7 @@ mod tests {
             world.edit_principal(|erin| erin.groups = names.iter().cloned().collect());
         };
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
-        let reads = |session| world.authenticator.still_reads(session, NOW);
+        let reads = |session| world.authenticator.check_read_access(session, NOW);
         let owns = |databases: &[&str]| {
             let databases = databases.iter().map(|name| name.parse().expect("a name")).collect();
             let owners = [("dba".parse().expect("a group"), databases)].into();
@@ -260,7 +264,8 @@ mod tests {
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("control");
         world.removed.send_replace(Some(NodeRemoval { event: 57, replaced: false }));
-        let refused = world.authenticator.still_reads(&session, NOW).expect_err("out").to_string();
+        let refused =
+            world.authenticator.check_read_access(&session, NOW).expect_err("out").to_string();
         assert!(refused.contains("removed from the fleet"), "{refused}");
         log_in().expect_err("nobody new either");
     }
@@ -269,7 +274,7 @@ mod tests {
     fn reads_are_refused_after_an_hour_without_control_plane_contact() {
         let world = World::new();
         let session = world.authenticator.authenticate("erin", &world.token, NOW).expect("in");
-        let reads = |at| world.authenticator.still_reads(&session, at);
+        let reads = |at| world.authenticator.check_read_access(&session, at);
         assert_eq!(reads(seconds_later(3_600)), Ok(()));
         let refused = reads(seconds_later(3_660)).expect_err("too long").to_string();
         assert!(refused.contains("for 61 minutes"), "{refused}");

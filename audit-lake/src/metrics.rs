@@ -61,7 +61,7 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
         ("unsealed_records", "Records not yet covered by a signed checkpoint", *unsealed_records),
         ("underived_records", "Records not yet in the derived tables", *underived_records),
         ("checkpoint", "Number of the last signed checkpoint", *checkpoint),
-        ("sql_sessions", "Open SQL sessions", sql.sessions()),
+        ("sql_sessions", "Open SQL sessions", sql.session_count()),
     ];
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
@@ -71,8 +71,8 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
             "Records written to files, including rewrites by merges",
             *written_records,
         ),
-        ("sql_questions", "SQL queries that were recorded", sql.questions()),
-        ("sql_refused", "Refused SQL connections", sql.refused()),
+        ("sql_questions", "SQL queries that were recorded", sql.query_count()),
+        ("sql_refused", "Refused SQL connections", sql.refused_count()),
     ];
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {

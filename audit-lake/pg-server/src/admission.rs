@@ -40,7 +40,7 @@ pub(super) struct SessionAdmission {
 #[derive(Debug, Default)]
 struct PendingLogins {
     /// Pending logins by sequence number, oldest first.
-    under_way: BTreeMap<u64, CancellationToken>,
+    pending: BTreeMap<u64, CancellationToken>,
     last: u64,
 }
 
@@ -50,12 +50,12 @@ pub(super) struct LoginSlot {
     admission: Arc<SessionAdmission>,
     number: u64,
     /// Cancelled when a newer connection evicts this one.
-    pub(super) given_up: CancellationToken,
+    pub(super) evicted: CancellationToken,
 }
 
 impl Drop for LoginSlot {
     fn drop(&mut self) {
-        self.admission.logins.lock().under_way.remove(&self.number);
+        self.admission.logins.lock().pending.remove(&self.number);
     }
 }
 
@@ -81,27 +81,27 @@ impl Drop for SqlSessionSlot {
 impl SessionAdmission {
     /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
     /// so idle connections cannot lock anyone out.
-    pub(super) fn login(self: &Arc<Self>) -> LoginSlot {
+    pub(super) fn admit_login(self: &Arc<Self>) -> LoginSlot {
         let given_up = CancellationToken::new();
         let mut logins = self.logins.lock();
-        if logins.under_way.len() >= LOGINS_MAX
-            && let Some((_, oldest)) = logins.under_way.pop_first()
+        if logins.pending.len() >= LOGINS_MAX
+            && let Some((_, oldest)) = logins.pending.pop_first()
         {
             oldest.cancel();
         }
         logins.last += 1;
         let number = logins.last;
-        logins.under_way.insert(number, given_up.clone());
-        LoginSlot { admission: Arc::clone(self), number, given_up }
+        logins.pending.insert(number, given_up.clone());
+        LoginSlot { admission: Arc::clone(self), number, evicted: given_up }
     }
 
     /// Returns the number of open sessions.
-    pub(super) fn sessions(&self) -> usize {
+    pub(super) fn session_count(&self) -> usize {
         self.sessions.lock().values().sum()
     }
 
     /// Reserves a slot for a session that `person` is responsible for.
-    pub(super) fn session(
+    pub(super) fn admit_session(
         self: &Arc<Self>,
         person: &PrincipalId,
         audits: bool,
@@ -137,25 +137,25 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_silent_connection_gives_way() {
+    fn oldest_pending_login_is_evicted_at_the_limit() {
         let admission = Arc::new(SessionAdmission::default());
-        let mut logins: Vec<LoginSlot> = (0..LOGINS_MAX).map(|_| admission.login()).collect();
-        assert!(logins.iter().all(|login| !login.given_up.is_cancelled()));
+        let mut logins: Vec<LoginSlot> = (0..LOGINS_MAX).map(|_| admission.admit_login()).collect();
+        assert!(logins.iter().all(|login| !login.evicted.is_cancelled()));
         // One that has logged in makes room.
         drop(logins.pop());
-        let next = admission.login();
-        assert!(!logins[0].given_up.is_cancelled());
-        let another = admission.login();
-        assert!(logins[0].given_up.is_cancelled());
-        assert!([&logins[1], &next, &another].iter().all(|login| !login.given_up.is_cancelled()));
+        let next = admission.admit_login();
+        assert!(!logins[0].evicted.is_cancelled());
+        let another = admission.admit_login();
+        assert!(logins[0].evicted.is_cancelled());
+        assert!([&logins[1], &next, &another].iter().all(|login| !login.evicted.is_cancelled()));
         drop((logins, next, another));
-        assert!(admission.logins.lock().under_way.is_empty());
+        assert!(admission.logins.lock().pending.is_empty());
     }
 
     #[test]
-    fn one_person_does_not_take_all_sessions() {
+    fn sessions_are_limited_per_person_and_in_total() {
         let admission = Arc::new(SessionAdmission::default());
-        let open = |name: &str| admission.session(&person(name), false);
+        let open = |name: &str| admission.admit_session(&person(name), false);
         let mut places: Vec<SqlSessionSlot> =
             (0..SESSIONS_PER_PERSON_MAX).map(|_| open("erin").expect("a place")).collect();
         assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
@@ -164,7 +164,7 @@ mod tests {
             places.push(open(&format!("u{}", n / FEW_SESSIONS)).expect("a place"));
         }
         assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY);
-        admission.session(&person("last"), true).expect("auditors have places of their own");
+        admission.admit_session(&person("last"), true).expect("auditors have places of their own");
         drop(places.remove(0));
         open("last").expect("one has ended");
         drop(places);
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn nor_do_ten() {
+    fn per_person_session_limit_shrinks_as_slots_run_out() {
         let admission = Arc::new(SessionAdmission::default());
         let all_of = |n| {
-            let open = || admission.session(&person(&format!("u{n}")), true).ok();
+            let open = || admission.admit_session(&person(&format!("u{n}")), true).ok();
             std::iter::from_fn(open).collect::<Vec<_>>()
         };
         let mut places: Vec<_> = (0..11).map(all_of).collect();

@@ -22,18 +22,18 @@ pub(crate) struct AuditorHeader {
 }
 
 impl AuditorHeader {
-    pub(super) fn nobody() -> Self {
+    pub(super) fn anonymous() -> Self {
         Self { principal: String::new(), responsible: String::new(), scope: ReadScope::none() }
     }
 
-    pub(super) fn of(identity: &AuditorIdentity) -> Self {
+    pub(super) fn from_identity(identity: &AuditorIdentity) -> Self {
         let principal = identity.token.principal();
-        let responsible = identity.involved().last().unwrap_or(principal);
+        let responsible = identity.principal_chain().last().unwrap_or(principal);
         let scope = identity.scope.clone();
         Self { principal: principal.to_string(), responsible: responsible.to_string(), scope }
     }
 
-    pub(super) fn is_nobody(&self) -> bool {
+    pub(super) fn is_anonymous(&self) -> bool {
         self.principal.is_empty()
     }
 
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_said_is_heard_and_no_byte_more() {
+    async fn header_round_trips_without_consuming_later_bytes() {
         let agent = AuditorHeader {
             principal: "agent:helper".into(),
             responsible: "user:dana".into(),
             scope: ReadScope::ALL,
         };
-        for auditor in [agent, AuditorHeader::nobody()] {
+        for auditor in [agent, AuditorHeader::anonymous()] {
             let mut said = Vec::new();
             auditor.write(&mut said).await.expect("said");
             said.extend(b"and what the client says");

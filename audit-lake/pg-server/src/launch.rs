@@ -139,14 +139,17 @@ impl SqlChild {
         let ended: ExitStatus = tokio::select! {
             () = stop.cancelled() => return self.child.kill().await,
             ended = self.child.wait() => ended?,
-            never = tell(&mut self.alive, roster) => match never {},
+            never = send_roster_updates(&mut self.alive, roster) => match never {},
         };
         Err(io::Error::other(format!("process {}: {ended}", self.id)))
     }
 }
 
 /// Sends each roster to the process as one line of JSON.
-async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<WorkerRoster>) -> Infallible {
+async fn send_roster_updates(
+    process: &mut UnixStream,
+    mut roster: watch::Receiver<WorkerRoster>,
+) -> Infallible {
     loop {
         let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
         line.push(b'\n');

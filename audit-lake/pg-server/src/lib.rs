@@ -63,7 +63,7 @@ pub struct AuditorIdentity {
 impl AuditorIdentity {
     /// Returns the principal and everyone it acts for, ending with the responsible person. Logging
     /// out any of them ends the session.
-    pub fn involved(&self) -> impl Iterator<Item = &PrincipalId> {
+    pub fn principal_chain(&self) -> impl Iterator<Item = &PrincipalId> {
         std::iter::once(self.token.principal()).chain(self.token.actor().chain_ids())
     }
 }
@@ -90,7 +90,11 @@ pub trait Authenticator: Send + Sync {
     ) -> Result<AuditorIdentity, AuthError>;
 
     /// Checks that a logged-in user may still read at `now`.
-    fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError>;
+    fn check_read_access(
+        &self,
+        identity: &AuditorIdentity,
+        now: Timestamp,
+    ) -> Result<(), AuthError>;
 }
 
 /// The server's dependencies, other than its listener.
@@ -118,23 +122,23 @@ pub struct PgPorts {
 #[derive(Debug, Default)]
 pub struct PortUsage {
     admission: Arc<SessionAdmission>,
-    questions: AtomicU64,
+    queries: AtomicU64,
     refused: AtomicU64,
 }
 
 impl PortUsage {
     /// Returns the number of open sessions.
-    pub fn sessions(&self) -> u64 {
-        self.admission.sessions() as u64
+    pub fn session_count(&self) -> u64 {
+        self.admission.session_count() as u64
     }
 
     /// Returns the number of queries recorded since startup.
-    pub fn questions(&self) -> u64 {
-        self.questions.load(Ordering::Relaxed)
+    pub fn query_count(&self) -> u64 {
+        self.queries.load(Ordering::Relaxed)
     }
 
     /// Returns the number of connections that were refused with an error message.
-    pub fn refused(&self) -> u64 {
+    pub fn refused_count(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
@@ -143,15 +147,15 @@ impl PortUsage {
 pub async fn serve(listener: TcpListener, ports: PgPorts) {
     let sum_up = async {
         while tokio::time::timeout(refused_logins::PERIOD, ports.stop.cancelled()).await.is_err() {
-            ports.stop.run_until_cancelled(ports.recorder.sum_up_refusals()).await;
+            ports.stop.run_until_cancelled(ports.recorder.flush_refusal_summary()).await;
         }
     };
-    tokio::join!(connections(listener, &ports), sum_up);
+    tokio::join!(accept_connections(listener, &ports), sum_up);
     // Records that are queued by then are committed when the lake closes.
-    let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.sum_up_refusals()).await;
+    let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.flush_refusal_summary()).await;
 }
 
-async fn connections(listener: TcpListener, ports: &PgPorts) {
+async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
     let tasks = TaskTracker::new();
     loop {
         let (socket, peer) = tokio::select! {
@@ -159,14 +163,14 @@ async fn connections(listener: TcpListener, ports: &PgPorts) {
             accepted = listen::accept(&listener) => accepted,
         };
         let ports = ports.clone();
-        let login = ports.usage.admission.login();
+        let login = ports.usage.admission.admit_login();
         tasks.spawn(async move {
             let overdue = async {
                 ports.stop.cancelled().await;
                 tokio::time::sleep(STOP_MAX).await;
             };
             let ended = tokio::select! {
-                ended = connection(socket, peer, &ports, login) => ended,
+                ended = handle_connection(socket, peer, &ports, login) => ended,
                 () = overdue => Ok(()),
             };
             if let Err(error) = ended {
@@ -179,7 +183,7 @@ async fn connections(listener: TcpListener, ports: &PgPorts) {
 }
 
 /// Handles one connection from start to end.
-async fn connection(
+async fn handle_connection(
     socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
@@ -187,12 +191,13 @@ async fn connection(
 ) -> io::Result<()> {
     let opened = tokio::select! {
         opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
-        () = login.given_up.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
+        () = login.evicted.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
     match opened {
         LoginResult::Cancel(packet, client) => {
             // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
-            let heard = login.given_up.run_until_cancelled(cancel(&packet, ports)).await;
+            let heard =
+                login.evicted.run_until_cancelled(forward_cancel_request(&packet, ports)).await;
             if let Some(mut client) = client {
                 // libpq reports a failure if the connection closes without a TLS shutdown.
                 client.shutdown().await?;
@@ -201,56 +206,56 @@ async fn connection(
         }
         LoginResult::Refused(refused) => {
             drop(login);
-            ports.recorder.refused(refused).await;
+            ports.recorder.record_refused_login(refused).await;
             Ok(())
         }
         LoginResult::Session(logged_in) => {
             drop(login);
-            session(*logged_in, peer, ports).await
+            run_session(*logged_in, peer, ports).await
         }
     }
 }
 
 /// Forwards a cancel request to every process that hosts sessions, and waits until each has handled
 /// it.
-async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
+async fn forward_cancel_request(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
     let tell = async |way: &SessionEndpoint| {
         let mut session = way.connect().await?;
-        AuditorHeader::nobody().write(&mut session).await?;
+        AuditorHeader::anonymous().write(&mut session).await?;
         session.write_all(packet).await?;
         session.read_to_end(&mut Vec::new()).await
     };
     let mut heard = Vec::new();
-    for way in ports.connector.in_use() {
+    for way in ports.connector.active_endpoints() {
         heard.push(tell(way));
     }
     let heard = tokio::time::timeout(CANCEL_MAX, futures::future::join_all(heard)).await?;
     heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 
-async fn session(
+async fn run_session(
     logged_in: AuthenticatedClient,
     peer: SocketAddr,
     ports: &PgPorts,
 ) -> io::Result<()> {
     let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
-    let responsible = identity.involved().last().unwrap_or(principal);
+    let responsible = identity.principal_chain().last().unwrap_or(principal);
     let admission = &ports.usage.admission;
-    let _place = match admission.session(responsible, identity.scope.is_of_an_auditor()) {
+    let _place = match admission.admit_session(responsible, identity.scope.is_of_an_auditor()) {
         Ok(place) => place,
-        Err(refusal) => return Err(login::refuse(&mut client, &refusal, ports).await),
+        Err(refusal) => return Err(login::send_refusal(&mut client, &refusal, ports).await),
     };
     tracing::info!(%principal, %peer, "auditor connected");
     let logouts = ports.end_sessions.subscribe().into();
     let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
-    AuditorHeader::of(&identity).write(&mut session).await?;
+    AuditorHeader::from_identity(&identity).write(&mut session).await?;
     // Watch for a disconnect separately, because the relay stops reading from the client under
     // backpressure.
-    let same = listen::DisconnectDetector::of(client.get_ref().0)?;
+    let same = listen::DisconnectDetector::from_socket(client.get_ref().0)?;
     let refusal = tokio::select! {
-        () = same.closed() => None,
+        () = same.wait_closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
     };
     if let Some(refusal) = refusal {

@@ -48,12 +48,12 @@ pub(crate) struct DisconnectDetector(UnixStream);
 
 impl DisconnectDetector {
     /// Duplicates any stream socket. Only operations common to all of them are used.
-    pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
+    pub(crate) fn from_socket(socket: &impl AsFd) -> io::Result<Self> {
         UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into()).map(Self)
     }
 
     /// Waits until the peer closes the connection or it breaks.
-    pub(crate) async fn closed(&self) {
+    pub(crate) async fn wait_closed(&self) {
         while self.0.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
             // The readable data is for the real reader. Clear readiness and wait for the next
             // event.

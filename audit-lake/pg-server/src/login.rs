@@ -13,7 +13,7 @@ use tokio_rustls::server::TlsStream;
 use writ_audit::record::ConnectionRefused;
 use writ_model::sqlstate::{AUTHENTICATION, BAD_PASSWORD, NOT_SUPPORTED, PROTOCOL_VIOLATION};
 
-use super::wire::{FatalError, message};
+use super::wire::{FatalError, encode_message};
 use super::{AuditorIdentity, AuthError, PgPorts};
 
 /// The maximum size of a packet before the password, in bytes. This is PostgreSQL's own limit.
@@ -64,53 +64,56 @@ pub(super) async fn log_in(
     ports: &PgPorts,
 ) -> io::Result<LoginResult> {
     loop {
-        let packet = packet(&mut socket).await?;
+        let packet = read_startup_packet(&mut socket).await?;
         match packet.code {
             SSL_REQUEST => {
                 socket.write_all(b"S").await?;
                 let acceptor = TlsAcceptor::from(Arc::clone(&ports.tls.borrow()));
-                return over_tls(acceptor.accept(socket).await?, peer, ports).await;
+                return log_in_over_tls(acceptor.accept(socket).await?, peer, ports).await;
             }
             GSS_REQUEST => socket.write_all(b"N").await?,
             CANCEL_REQUEST => return Ok(LoginResult::Cancel(packet.bytes, None)),
             _ => {
                 let text = "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(
-                    refuse(&mut socket, &FatalError::new(AUTHENTICATION, text), ports).await
-                );
+                return Err(send_refusal(
+                    &mut socket,
+                    &FatalError::new(AUTHENTICATION, text),
+                    ports,
+                )
+                .await);
             }
         }
     }
 }
 
-async fn over_tls(
+async fn log_in_over_tls(
     mut client: TlsStream<TcpStream>,
     peer: SocketAddr,
     ports: &PgPorts,
 ) -> io::Result<LoginResult> {
-    let packet = packet(&mut client).await?;
+    let packet = read_startup_packet(&mut client).await?;
     if packet.code == CANCEL_REQUEST {
         return Ok(LoginResult::Cancel(packet.bytes, Some(Box::new(client))));
     }
-    let startup = match StartupRequest::read(&packet) {
+    let startup = match StartupRequest::parse(&packet) {
         Ok(startup) => startup,
-        Err(refusal) => return Err(refuse(&mut client, &refusal, ports).await),
+        Err(refusal) => return Err(send_refusal(&mut client, &refusal, ports).await),
     };
-    if let Some(negotiation) = startup.negotiation(&packet) {
+    if let Some(negotiation) = startup.negotiation_message(&packet) {
         client.write_all(&negotiation).await?;
     }
     let cleartext_password = 3_u32;
-    client.write_all(&message(b'R', &cleartext_password.to_be_bytes())).await?;
+    client.write_all(&encode_message(b'R', &cleartext_password.to_be_bytes())).await?;
     client.flush().await?;
-    let password = match password(&mut client).await? {
+    let password = match read_password(&mut client).await? {
         Ok(password) => password,
-        Err(refusal) => return Err(refuse(&mut client, &refusal, ports).await),
+        Err(refusal) => return Err(send_refusal(&mut client, &refusal, ports).await),
     };
     let user = startup.parameter("user").unwrap_or("");
     match ports.authenticator.authenticate(user, &password, (ports.clock)()) {
         Ok(identity) => {
             let application = startup.parameter("application_name").unwrap_or("").to_owned();
-            let startup = startup.packet();
+            let startup = startup.to_packet();
             Ok(LoginResult::Session(Box::new(AuthenticatedClient {
                 client,
                 identity,
@@ -123,7 +126,8 @@ async fn over_tls(
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            let told = refuse(&mut client, &FatalError::new(state, error.to_string()), ports).await;
+            let told =
+                send_refusal(&mut client, &FatalError::new(state, error.to_string()), ports).await;
             Ok(LoginResult::Refused(ConnectionRefused {
                 client_address: peer.to_string(),
                 user: user.to_owned(),
@@ -136,19 +140,19 @@ async fn over_tls(
 }
 
 /// Sends `refusal` to the client and closes the connection. Returns an error for the log.
-pub(super) async fn refuse(
+pub(super) async fn send_refusal(
     client: &mut (impl AsyncWrite + Unpin),
     refusal: &FatalError,
     ports: &PgPorts,
 ) -> io::Error {
     ports.usage.refused.fetch_add(1, Ordering::Relaxed);
     // The client may already have disconnected.
-    let _told = client.write_all(&refusal.message()).await;
+    let _told = client.write_all(&refusal.to_message()).await;
     let _closed = client.shutdown().await;
     io::Error::new(io::ErrorKind::PermissionDenied, refusal.text.clone())
 }
 
-fn broken(text: &str) -> io::Error {
+fn invalid_data_error(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -159,11 +163,11 @@ struct StartupPacket {
     bytes: Vec<u8>,
 }
 
-async fn packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPacket> {
+async fn read_startup_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPacket> {
     let (length, code) = (client.read_u32().await?, client.read_u32().await?);
     let size = length as usize;
     if !(PACKET_HEAD_BYTES..=STARTUP_BYTES_MAX).contains(&size) {
-        return Err(broken("this is not the PostgreSQL protocol"));
+        return Err(invalid_data_error("this is not the PostgreSQL protocol"));
     }
     let mut bytes = [length.to_be_bytes(), code.to_be_bytes()].concat();
     bytes.resize(size, 0);
@@ -171,7 +175,9 @@ async fn packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPack
     Ok(StartupPacket { code, bytes })
 }
 
-async fn password(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<String, FatalError>> {
+async fn read_password(
+    client: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Result<String, FatalError>> {
     let (kind, length) = (client.read_u8().await?, client.read_u32().await? as usize);
     if kind != b'p' || !(4..=PASSWORD_BYTES_MAX).contains(&length) {
         let text = "a password was expected; give your token as the password";
@@ -191,11 +197,11 @@ struct StartupRequest {
     minor: u32,
     parameters: Vec<(String, String)>,
     /// The requested protocol options that are not supported.
-    unknown: Vec<String>,
+    unsupported_options: Vec<String>,
 }
 
 impl StartupRequest {
-    fn read(packet: &StartupPacket) -> Result<Self, FatalError> {
+    fn parse(packet: &StartupPacket) -> Result<Self, FatalError> {
         let (major, minor) = (packet.code >> 16, packet.code & 0xffff);
         if major != MAJOR_VERSION {
             let text = format!(
@@ -217,37 +223,37 @@ impl StartupRequest {
             }
         }
         let minor = if minor < MINOR_VERSION { 0 } else { MINOR_VERSION };
-        Ok(Self { minor, parameters, unknown })
+        Ok(Self { minor, parameters, unsupported_options: unknown })
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    fn code(&self) -> u32 {
+    fn protocol_version(&self) -> u32 {
         (MAJOR_VERSION << 16) | self.minor
     }
 
     /// Returns a `NegotiateProtocolVersion` message if the client requested an unsupported version
     /// or option.
-    fn negotiation(&self, packet: &StartupPacket) -> Option<Vec<u8>> {
-        if packet.code == self.code() && self.unknown.is_empty() {
+    fn negotiation_message(&self, packet: &StartupPacket) -> Option<Vec<u8>> {
+        if packet.code == self.protocol_version() && self.unsupported_options.is_empty() {
             return None;
         }
-        let count = u32::try_from(self.unknown.len()).unwrap_or(u32::MAX);
-        let mut body = [self.code().to_be_bytes(), count.to_be_bytes()].concat();
-        for name in &self.unknown {
+        let count = u32::try_from(self.unsupported_options.len()).unwrap_or(u32::MAX);
+        let mut body = [self.protocol_version().to_be_bytes(), count.to_be_bytes()].concat();
+        for name in &self.unsupported_options {
             body.extend(name.as_bytes());
             body.push(0);
         }
-        Some(message(b'v', &body))
+        Some(encode_message(b'v', &body))
     }
 
     /// Builds the startup packet for the session, with the negotiated version and without
     /// unsupported options.
-    fn packet(&self) -> Vec<u8> {
+    fn to_packet(&self) -> Vec<u8> {
         let mut bytes = vec![0; 4];
-        bytes.extend(self.code().to_be_bytes());
+        bytes.extend(self.protocol_version().to_be_bytes());
         for (name, value) in &self.parameters {
             for text in [name, value] {
                 bytes.extend(text.as_bytes());
@@ -265,40 +271,45 @@ impl StartupRequest {
 mod tests {
     use super::*;
 
-    async fn read(code: u32, parameters: &[u8]) -> io::Result<StartupPacket> {
+    async fn packet_with(code: u32, parameters: &[u8]) -> io::Result<StartupPacket> {
         let length = u32::try_from(PACKET_HEAD_BYTES + parameters.len()).expect("short");
         let bytes = [length.to_be_bytes().as_slice(), &code.to_be_bytes(), parameters].concat();
-        packet(&mut bytes.as_slice()).await
+        read_startup_packet(&mut bytes.as_slice()).await
     }
 
     #[tokio::test]
-    async fn a_startup_is_passed_on_as_it_was_agreed() {
-        let same = read(3 << 16, b"user\0erin\0database\0writ\0\0").await.expect("a packet");
-        let startup = StartupRequest::read(&same).expect("understood");
-        assert_eq!((startup.parameter("user"), startup.negotiation(&same)), (Some("erin"), None));
-        assert_eq!(startup.packet(), same.bytes);
+    async fn startup_packet_is_forwarded_with_the_negotiated_version_and_options() {
+        let same = packet_with(3 << 16, b"user\0erin\0database\0writ\0\0").await.expect("a packet");
+        let startup = StartupRequest::parse(&same).expect("understood");
+        assert_eq!(
+            (startup.parameter("user"), startup.negotiation_message(&same)),
+            (Some("erin"), None)
+        );
+        assert_eq!(startup.to_packet(), same.bytes);
 
-        let newer = read((3 << 16) | 9_999, b"user\0erin\0_pq_.x\0on\0\0").await.expect("a packet");
-        let startup = StartupRequest::read(&newer).expect("understood");
-        let said = startup.negotiation(&newer).expect("not all that was asked for");
+        let newer =
+            packet_with((3 << 16) | 9_999, b"user\0erin\0_pq_.x\0on\0\0").await.expect("a packet");
+        let startup = StartupRequest::parse(&newer).expect("understood");
+        let said = startup.negotiation_message(&newer).expect("not all that was asked for");
         assert_eq!(said, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
-        let agreed = read((3 << 16) | 2, b"user\0erin\0\0").await.expect("a packet");
-        assert_eq!(startup.packet(), agreed.bytes);
+        let agreed = packet_with((3 << 16) | 2, b"user\0erin\0\0").await.expect("a packet");
+        assert_eq!(startup.to_packet(), agreed.bytes);
 
-        let older = read(2 << 16, b"").await.expect("a packet");
-        assert_eq!(StartupRequest::read(&older).expect_err("too old").state, NOT_SUPPORTED);
+        let older = packet_with(2 << 16, b"").await.expect("a packet");
+        assert_eq!(StartupRequest::parse(&older).expect_err("too old").state, NOT_SUPPORTED);
     }
 
     #[tokio::test]
-    async fn long_and_short_packets_are_none() {
+    async fn long_and_short_packets_are_rejected() {
         for length in [0_u32, 7, 10_001, u32::MAX] {
             let bytes = [length.to_be_bytes(), [0; 4]].concat();
-            let refused = packet(&mut bytes.as_slice()).await.err().expect("refused");
+            let refused = read_startup_packet(&mut bytes.as_slice()).await.err().expect("refused");
             assert_eq!(refused.kind(), io::ErrorKind::InvalidData, "{length}");
         }
         let mut longest = vec![b'p'];
         longest.extend((PASSWORD_BYTES_MAX as u32 + 1).to_be_bytes());
-        let refused = password(&mut longest.as_slice()).await.expect("read").expect_err("too long");
+        let refused =
+            read_password(&mut longest.as_slice()).await.expect("read").expect_err("too long");
         assert_eq!(refused.state, PROTOCOL_VIOLATION);
     }
 }

@@ -76,7 +76,7 @@ impl QueryReport {
     }
 
     /// Adds what planning found: the settings that the query reads, and its tail position.
-    pub(super) fn reads(
+    pub(super) fn set_plan_details(
         &mut self,
         settings: Vec<(String, String)>,
         following: Option<TailPosition>,
@@ -85,7 +85,7 @@ impl QueryReport {
     }
 
     /// Returns the size in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let length = |bound: &ReportedValue| {
             if let ReportedValue::Text(value) | ReportedValue::Binary(value) = bound {
                 value.len()
@@ -93,12 +93,12 @@ impl QueryReport {
                 0
             }
         };
-        self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
+        self.recorded_sql().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// Returns the SQL as it is recorded, preceded by `SET` statements for the time zone and the
     /// settings that it reads.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn recorded_sql(&self) -> String {
         let zone = Some(&self.zone).filter(|zone| !zone.is_empty());
         let zone = zone.map(|zone| format!("SET TIME ZONE '{zone}'; "));
         let set = |(name, value): &(String, String)| {
@@ -113,7 +113,7 @@ impl QueryReport {
 
     /// Encodes the query as a `NotificationResponse`, which the relay intercepts and never
     /// forwards.
-    fn message(&self) -> PgWireBackendMessage {
+    fn to_message(&self) -> PgWireBackendMessage {
         let payload = serde_json::to_string(self).unwrap_or_default();
         let notification = NotificationResponse::new(0, String::new(), payload);
         PgWireBackendMessage::NotificationResponse(notification)
@@ -121,13 +121,13 @@ impl QueryReport {
 
     /// Decodes the body of such a message: a process id, an empty channel name, and the query as
     /// JSON.
-    pub(super) fn read(message: &[u8]) -> Option<Self> {
+    pub(super) fn decode(message: &[u8]) -> Option<Self> {
         let said = message.get(size_of::<i32>()..)?.strip_prefix(b"\0")?.strip_suffix(b"\0")?;
         serde_json::from_slice(said).ok()
     }
 
     /// Returns the parameter values as they are recorded.
-    pub(super) fn binds(&self) -> BindValues {
+    pub(super) fn bind_values(&self) -> BindValues {
         if self.binds.is_empty() {
             return BindValues::None;
         }
@@ -145,7 +145,7 @@ impl QueryReport {
 /// Tracks which of a session's queries must be reported.
 #[derive(Debug)]
 pub(super) struct QueryReporter {
-    asking: Arc<LakeReadFlag>,
+    read_flag: Arc<LakeReadFlag>,
     state: Mutex<QueryReporterState>,
 }
 
@@ -154,44 +154,44 @@ struct QueryReporterState {
     /// The statement that is running.
     current: Option<QueryReport>,
     /// The time at which each query was last reported, and its tail position.
-    known: HashMap<[u8; 32], (Instant, i64)>,
+    last_reported: HashMap<[u8; 32], (Instant, i64)>,
 }
 
 impl QueryReporter {
     pub(super) fn new(asking: Arc<LakeReadFlag>) -> Self {
-        Self { asking, state: Mutex::default() }
+        Self { read_flag: asking, state: Mutex::default() }
     }
 
     /// Marks the start of a statement.
-    pub(super) fn begin(&self, asked: QueryReport) {
-        let _of_the_last = self.asking.take();
+    pub(super) fn begin_statement(&self, asked: QueryReport) {
+        let _of_the_last = self.read_flag.take();
         self.state.lock().current = Some(asked);
     }
 
     /// Marks the end of a statement, after any report for it has been queued.
-    pub(super) fn end(&self) {
+    pub(super) fn end_statement(&self) {
         self.state.lock().current = None;
     }
 
     /// Notes that the current statement reads the lake.
-    pub(super) fn reads_the_lake(&self) {
-        self.asking.set();
+    pub(super) fn mark_lake_read(&self) {
+        self.read_flag.set();
     }
 
     /// Returns the report that must precede any output to the client, if the statement reads the
     /// lake and has not been reported yet.
-    pub(super) fn to_say(&self) -> Option<PgWireBackendMessage> {
-        if !self.asking.take() {
+    pub(super) fn take_pending_report(&self) -> Option<PgWireBackendMessage> {
+        if !self.read_flag.take() {
             return None;
         }
         let mut state = self.state.lock();
         let asked = state.current.clone()?;
-        state.is_new(&asked, Instant::now()).then(|| asked.message())
+        state.should_report(&asked, Instant::now()).then(|| asked.to_message())
     }
 }
 
 impl QueryReporterState {
-    fn is_new(&mut self, asked: &QueryReport, now: Instant) -> bool {
+    fn should_report(&mut self, asked: &QueryReport, now: Instant) -> bool {
         let (text, from) = match &asked.following {
             Some(TailPosition(digest, from)) => (Ok(digest), *from),
             None => (Err(&asked.text), 0),
@@ -201,13 +201,13 @@ impl QueryReporterState {
         let shape: [u8; 32] = Sha256::digest(shape).into();
         let is_known =
             |(at, known): &(Instant, i64)| now.duration_since(*at) < AGAIN_AFTER && from >= *known;
-        if self.known.get(&shape).is_some_and(is_known) {
+        if self.last_reported.get(&shape).is_some_and(is_known) {
             return false;
         }
-        if self.known.len() >= KNOWN_MAX {
-            self.known.clear();
+        if self.last_reported.len() >= KNOWN_MAX {
+            self.last_reported.clear();
         }
-        self.known.insert(shape, (now, from));
+        self.last_reported.insert(shape, (now, from));
         true
     }
 }
@@ -217,10 +217,10 @@ impl QueryReporterState {
 /// Returns the digest of `WHERE lake_index > 7 AND …` with the 7 replaced by 0, and the position 7.
 /// From a later position, the same query covers fewer records. All other numbers remain part of the
 /// digest. Returns `None` if `lake_index` might be something other than a record's position.
-pub(super) fn following(query: &Query) -> Option<TailPosition> {
-    let mut query = Some(query).filter(|query| is_in_order(query))?.clone();
+pub(super) fn detect_tail_query(query: &Query) -> Option<TailPosition> {
+    let mut query = Some(query).filter(|query| is_in_lake_order(query))?.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
-    let number = select.selection.as_mut().and_then(place_of)?;
+    let number = select.selection.as_mut().and_then(lake_index_bound)?;
     let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
     // Hash the debug form, because two different strings with quotes in them may print as the same
     // SQL.
@@ -228,7 +228,7 @@ pub(super) fn following(query: &Query) -> Option<TailPosition> {
 }
 
 /// Returns true if a query reads a single table and is either unordered or ordered by `lake_index`.
-fn is_in_order(query: &Query) -> bool {
+fn is_in_lake_order(query: &Query) -> bool {
     let SetExpr::Select(select) = query.body.as_ref() else { return false };
     let is_table = |from: &TableWithJoins| {
         from.joins.is_empty() && matches!(from.relation, TableFactor::Table { alias: None, .. })
@@ -241,11 +241,11 @@ fn is_in_order(query: &Query) -> bool {
 }
 
 /// Returns the number in the first `lake_index > n` conjunct of `condition`.
-fn place_of(condition: &mut Expr) -> Option<&mut String> {
+fn lake_index_bound(condition: &mut Expr) -> Option<&mut String> {
     let Expr::BinaryOp { left, op, right } = condition else { return None };
     if *op == BinaryOperator::And {
-        let found = place_of(left);
-        return if found.is_some() { found } else { place_of(right) };
+        let found = lake_index_bound(left);
+        return if found.is_some() { found } else { lake_index_bound(right) };
     }
     let is_place = matches!(left.as_ref(), Expr::Identifier(name) if name.value == PLACE);
     let Expr::Value(number) = right.as_mut() else { return None };
@@ -260,49 +260,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_read() {
+    fn query_report_round_trips_through_its_message() {
         let values = [None, Some(Bytes::from_static(b"it's")), Some(Bytes::from_static(&[0, 1]))];
         let asked = QueryReport::new("SELECT 'a\0\u{1}'", &values, "");
         let mut encoded = bytes::BytesMut::new();
-        asked.message().encode(&mut encoded).expect("encoded");
-        assert_eq!((encoded[0], QueryReport::read(&encoded[5..])), (b'A', Some(asked.clone())));
+        asked.to_message().encode(&mut encoded).expect("encoded");
+        assert_eq!((encoded[0], QueryReport::decode(&encoded[5..])), (b'A', Some(asked.clone())));
         let binary = BindValue::Binary(vec![0, 1]);
         let expected = vec![BindValue::Null, BindValue::Text("it's".into()), binary];
-        assert_eq!(asked.binds(), BindValues::Clear(expected));
-        assert_eq!(QueryReport::read(b"\0\0\0\0\0{}\0"), None);
+        assert_eq!(asked.bind_values(), BindValues::Clear(expected));
+        assert_eq!(QueryReport::decode(b"\0\0\0\0\0{}\0"), None);
     }
 
     #[test]
-    fn a_question_in_another_zone_is_another() {
+    fn same_query_in_another_time_zone_is_reported_again() {
         let mut state = QueryReporterState::default();
-        let mut is_new =
-            |zone: &str| state.is_new(&QueryReport::new("SELECT now()", &[], zone), Instant::now());
+        let mut is_new = |zone: &str| {
+            state.should_report(&QueryReport::new("SELECT now()", &[], zone), Instant::now())
+        };
         assert!(is_new("") && is_new("+03:00") && is_new("+00:03"));
         assert!(!is_new("+03:00"), "control");
         assert_eq!(
-            QueryReport::new("SELECT 1", &[], "Asia/Tokyo").text(),
+            QueryReport::new("SELECT 1", &[], "Asia/Tokyo").recorded_sql(),
             "SET TIME ZONE 'Asia/Tokyo'; SELECT 1"
         );
     }
 
     #[test]
-    fn a_setting_cannot_pass_for_the_question() {
+    fn settings_are_quoted_so_they_cannot_forge_the_recorded_sql() {
         let mut asked = QueryReport::new("SELECT 2", &[], "");
-        asked.reads(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())], None);
-        assert_eq!(asked.text(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
+        asked.set_plan_details(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())], None);
+        assert_eq!(asked.recorded_sql(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
     }
 
     #[test]
-    fn the_same_question_is_new_once_an_hour() {
+    fn repeated_query_is_reported_once_an_hour() {
         let (mut state, begun) = (QueryReporterState::default(), Instant::now());
         let mut is_new = |text: &str, value: &str, after: u64| {
             let mut asked =
                 QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
-            asked.reads(
+            asked.set_plan_details(
                 Vec::new(),
-                following(&writ_lake_pg_dialect::tokens::parse_query(text).expect(text)),
+                detect_tail_query(&writ_lake_pg_dialect::tokens::parse_query(text).expect(text)),
             );
-            state.is_new(&asked, begun + Duration::from_secs(after))
+            state.should_report(&asked, begun + Duration::from_secs(after))
         };
         assert!(is_new("SELECT * FROM access", "user:dana", 0));
         assert!(!is_new("SELECT * FROM access", "user:dana", 60));

@@ -47,12 +47,12 @@ struct OwnChainEnd {
 }
 
 impl OwnChainEnd {
-    fn of(state: ChainState) -> Self {
+    fn from_state(state: ChainState) -> Self {
         Self { seq: state.seq, chain: hex::encode(state.chain.0), clean: false }
     }
 
     /// Returns the range of records that are missing if the lake's chain is at `state`.
-    fn lost_in(&self, state: ChainState) -> Option<RecordGap> {
+    fn missing_records(&self, state: ChainState) -> Option<RecordGap> {
         let other = state.seq == self.seq && hex::encode(state.chain.0) != self.chain;
         let first = if other { state.seq } else { state.seq + 1 };
         let reason =
@@ -85,12 +85,12 @@ impl OwnChainEndFile {
     }
 
     /// Marks a clean shutdown.
-    pub fn finish(&self) {
+    pub fn mark_clean_shutdown(&self) {
         let last = self.last.lock().clone();
-        self.keep(OwnChainEnd { clean: true, ..last });
+        self.save_chain_end(OwnChainEnd { clean: true, ..last });
     }
 
-    fn keep(&self, end: OwnChainEnd) {
+    fn save_chain_end(&self, end: OwnChainEnd) {
         let mut last = self.last.lock();
         // Later records may have been committed already.
         if end.seq < last.seq {
@@ -113,12 +113,12 @@ pub struct LakeRecorder {
     /// The current chain state, or `None` if it must be fetched from ingestion.
     head: Mutex<Option<ChainState>>,
     /// The end of the chain when the previous process stopped, as far as this machine knows.
-    left: OwnChainEnd,
+    previous_end: OwnChainEnd,
     /// The chain's sequence number when this process started.
-    began: OnceLock<u64>,
-    ends: Arc<OwnChainEndFile>,
+    start_seq: OnceLock<u64>,
+    chain_end_file: Arc<OwnChainEndFile>,
     /// For each principal, the start of its quota period and the bytes used in it.
-    shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
+    quotas: Lock<HashMap<PrincipalId, (Instant, usize)>>,
     refusals: Lock<RefusalLimiter>,
 }
 
@@ -138,28 +138,28 @@ impl LakeRecorder {
             clock,
             rule,
             head,
-            left,
-            began: OnceLock::new(),
-            ends,
-            shares,
+            previous_end: left,
+            start_seq: OnceLock::new(),
+            chain_end_file: ends,
+            quotas: shares,
             refusals: Lock::default(),
         })
     }
 
     /// Queues the records of the lake's start and of its retention rule, ahead of anything ingested
     /// later. The returned future waits for their commit.
-    pub async fn begin(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
-        let (recorder, written) = (Arc::clone(self), self.put(None).await);
+    pub async fn record_startup(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+        let (recorder, written) = (Arc::clone(self), self.queue_record(None).await);
         async move {
-            if let Err(error) = recorder.settle(written).await {
+            if let Err(error) = recorder.wait_for_commit(written).await {
                 tracing::warn!(%error, "could not record the retention rule; will retry with the next query");
             }
         }
     }
 
     /// Charges `bytes` to the quota of `id`. Returns false if the quota is exceeded.
-    pub(super) fn has_room(&self, id: &PrincipalId, bytes: usize) -> bool {
-        let mut shares = self.shares.lock();
+    pub(super) fn try_charge_quota(&self, id: &PrincipalId, bytes: usize) -> bool {
+        let mut shares = self.quotas.lock();
         shares.retain(|_, (since, _)| since.elapsed() < SHARE_LASTS);
         let (_, used) = shares.entry(id.clone()).or_insert_with(|| (Instant::now(), 0));
         *used = used.saturating_add(bytes);
@@ -167,35 +167,36 @@ impl LakeRecorder {
     }
 
     /// Records a query. On success the record is committed, and its loss would be detected.
-    pub(super) async fn write(&self, question: LakeQuery) -> Result<(), IngestError> {
-        let written = self.put(Some(RecordBody::Question(question))).await;
-        self.settle(written).await
+    pub(super) async fn record_query(&self, question: LakeQuery) -> Result<(), IngestError> {
+        let written = self.queue_record(Some(RecordBody::Question(question))).await;
+        self.wait_for_commit(written).await
     }
 
     /// Records a refused login, or only counts it if the rate limit is reached.
-    pub(super) async fn refused(&self, refused: ConnectionRefused) {
-        let recorded = self.refusals.lock().count(refused);
+    pub(super) async fn record_refused_login(&self, refused: ConnectionRefused) {
+        let recorded = self.refusals.lock().count_refusal(refused);
         self.write_refused(recorded).await;
     }
 
     /// Records the number of refused logins that were only counted, and starts a new period.
-    pub(super) async fn sum_up_refusals(&self) {
-        let rest = std::mem::take(&mut *self.refusals.lock()).rest();
+    pub(super) async fn flush_refusal_summary(&self) {
+        let rest = std::mem::take(&mut *self.refusals.lock()).into_summary();
         self.write_refused(rest).await;
     }
 
     async fn write_refused(&self, refused: Option<ConnectionRefused>) {
         let Some(refused) = refused else { return };
         tracing::info!(peer = %refused.client_address, reason = ?refused.reason, "login refused");
-        if let Err(error) =
-            self.settle(self.put(Some(RecordBody::ConnectionRefused(refused))).await).await
+        if let Err(error) = self
+            .wait_for_commit(self.queue_record(Some(RecordBody::ConnectionRefused(refused))).await)
+            .await
         {
             tracing::warn!(%error, "a refused login could not be recorded");
         }
     }
 
     /// Waits until the queued records are committed.
-    async fn settle(&self, written: QueuedRecords) -> Result<(), IngestError> {
+    async fn wait_for_commit(&self, written: QueuedRecords) -> Result<(), IngestError> {
         let committed = async {
             let (pending, state) = written?;
             pending.committed().await?;
@@ -204,7 +205,7 @@ impl LakeRecorder {
         match committed.await {
             Ok(state) => {
                 // Do not block the runtime, whose threads also serve the edges.
-                blocking(|| self.ends.keep(OwnChainEnd::of(state)));
+                blocking(|| self.chain_end_file.save_chain_end(OwnChainEnd::from_state(state)));
                 Ok(())
             }
             Err(error) => {
@@ -216,20 +217,21 @@ impl LakeRecorder {
         }
     }
 
-    async fn put(&self, body: Option<RecordBody>) -> QueuedRecords {
+    async fn queue_record(&self, body: Option<RecordBody>) -> QueuedRecords {
         let mut head = self.head.lock().await;
         let mut bodies = Vec::new();
         let mut state = match *head {
             Some(known) => known,
             None => {
                 let state = self.ingest.resume(&self.source).await?;
-                bodies = self.opening(state);
+                bodies = self.startup_records(state);
                 state
             }
         };
         bodies.extend(body);
         let at = (self.clock)();
-        let framed = bodies.into_iter().map(|body| self.frame(&mut state, at, body)).collect();
+        let framed =
+            bodies.into_iter().map(|body| self.chain_record(&mut state, at, body)).collect();
         // Advance the head only once the records are queued.
         *head = None;
         let pending = self.ingest.submit_soon(&self.source, framed).await?;
@@ -239,27 +241,32 @@ impl LakeRecorder {
 
     /// Returns the startup records to write if the chain is at `state`. Empty once this process's
     /// start has been recorded.
-    fn opening(&self, state: ChainState) -> Vec<RecordBody> {
-        if state.seq > *self.began.get_or_init(|| state.seq) {
+    fn startup_records(&self, state: ChainState) -> Vec<RecordBody> {
+        if state.seq > *self.start_seq.get_or_init(|| state.seq) {
             return Vec::new();
         }
         let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
         // A chain that was written on another machine is not known to have ended cleanly.
-        let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
+        let clean = self.previous_end.clean && (self.previous_end.seq > 0 || state.seq == 0);
         let mut bodies =
             vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
-        let mut end = self.ends.last.lock();
-        if let Some(gap) = end.lost_in(state) {
+        let mut end = self.chain_end_file.last.lock();
+        if let Some(gap) = end.missing_records(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
             bodies.push(RecordBody::Gap(gap));
             // Continue the chain from the lake's state.
-            *end = OwnChainEnd::of(state);
+            *end = OwnChainEnd::from_state(state);
         }
         bodies.push(RecordBody::Retention(self.rule.clone()));
         bodies
     }
 
-    fn frame(&self, state: &mut ChainState, at: Timestamp, body: RecordBody) -> ChainedRecord {
+    fn chain_record(
+        &self,
+        state: &mut ChainState,
+        at: Timestamp,
+        body: RecordBody,
+    ) -> ChainedRecord {
         let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
         let bytes = record.to_bytes_apart(rand::random());
         let (seq, chain) = state.append(&bytes);

@@ -25,7 +25,10 @@ pub(super) struct RefusalLimiter {
 
 impl RefusalLimiter {
     /// Counts a refusal. Returns it, truncated, if it should be recorded.
-    pub(super) fn count(&mut self, mut refused: ConnectionRefused) -> Option<ConnectionRefused> {
+    pub(super) fn count_refusal(
+        &mut self,
+        mut refused: ConnectionRefused,
+    ) -> Option<ConnectionRefused> {
         let ConnectionRefused { user, database, reason, .. } = &mut refused;
         for (text, most) in
             [(user, NAME_BYTES_MAX), (database, NAME_BYTES_MAX), (reason, REASON_BYTES_MAX)]
@@ -39,7 +42,7 @@ impl RefusalLimiter {
 
     /// Returns the summary to record at the end of the period. The count starts the reason, where a
     /// client cannot forge it.
-    pub(super) fn rest(self) -> Option<ConnectionRefused> {
+    pub(super) fn into_summary(self) -> Option<ConnectionRefused> {
         let last = self.last?;
         let reason =
             format!("the last of {} more in a minute, {}", self.count - RECORDED_MAX, last.reason);

@@ -35,22 +35,22 @@ const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
 #[derive(Debug, Default)]
 struct RelayFlags {
     /// True if the client has sent `Terminate`.
-    goodbye: AtomicBool,
+    sent_terminate: AtomicBool,
     /// True while the session has not accepted all of the client's data.
-    is_held_up: AtomicBool,
+    is_backpressured: AtomicBool,
 }
 
 /// Authorization and audit hooks for the relay.
 pub(super) trait RelayHooks {
     /// Checks that the client is still authorized.
-    fn may_go_on(&self) -> Result<(), FatalError>;
+    fn check_authorized(&self) -> Result<(), FatalError>;
 
     /// Completes when the session must end, regardless of any traffic in flight.
-    async fn ended(&self) -> FatalError;
+    async fn wait_for_end(&self) -> FatalError;
 
     /// Handles a query that the session reports. The client receives nothing more until this
     /// returns.
-    async fn asked(&self, question: &[u8]) -> Result<(), FatalError>;
+    async fn on_query(&self, question: &[u8]) -> Result<(), FatalError>;
 }
 
 /// Relays messages until one side closes or `watch` refuses. Returns the refusal, if any, after
@@ -64,28 +64,29 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     let (mut from_client, mut to_client) = split(client);
     let (mut answers, signs) = (ResponseForwarder::default(), RelayFlags::default());
     let passing = async {
-        if let Err(refusal) = begin(&mut session, startup).await {
+        if let Err(refusal) = start_session(&mut session, startup).await {
             return Ok(Some(refusal));
         }
         let (mut from_session, mut to_session) = session.into_split();
         tokio::select! {
-            refusal = ask(&mut from_client, &mut to_session, watch, &signs) => refusal,
-            refusal = answers.pass(&mut from_session, &mut to_client, watch, &signs) => refusal,
+            refusal = forward_requests(&mut from_client, &mut to_session, watch, &signs) => refusal,
+            refusal = answers.forward_responses(&mut from_session, &mut to_client, watch, &signs) => refusal,
         }
     };
     let refusal = tokio::select! {
         refusal = passing => refusal?,
-        refusal = watch.ended() => Some(refusal),
+        refusal = watch.wait_for_end() => Some(refusal),
     };
     if let Some(refusal) = &refusal {
         let _unheard =
-            tokio::time::timeout(LAST_WORDS_MAX, answers.end(&mut to_client, refusal)).await;
+            tokio::time::timeout(LAST_WORDS_MAX, answers.close_with_error(&mut to_client, refusal))
+                .await;
     }
     Ok(refusal)
 }
 
 /// Starts a session. Fails if it does not respond within [`BEGIN_MAX`].
-async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalError> {
+async fn start_session(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalError> {
     let begun = async {
         session.write_all(startup).await?;
         session.readable().await
@@ -100,7 +101,7 @@ async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalErro
 }
 
 /// Forwards the client's messages to the session. Returns `None` if the client disconnects.
-async fn ask<C: AsyncRead>(
+async fn forward_requests<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
     watch: &impl RelayHooks,
@@ -115,20 +116,20 @@ async fn ask<C: AsyncRead>(
         }
         // Check in the middle of a message too: a statement that was started while authorized may
         // be completed much later.
-        if let Err(refusal) = watch.may_go_on() {
+        if let Err(refusal) = watch.check_authorized() {
             return Ok(Some(refusal));
         }
-        let longest = frames.pass(bytes);
+        let longest = frames.advance(bytes);
         if longest > MESSAGE_BYTES_MAX {
             let text = format!(
                 "a message has {longest} bytes, but the maximum is {MESSAGE_BYTES_MAX}; split it into smaller statements"
             );
             return Ok(Some(FatalError::new(TOO_LARGE, text)));
         }
-        signs.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
-        signs.is_held_up.store(true, Ordering::Relaxed);
+        signs.sent_terminate.store(frames.last_message_type() == TERMINATE, Ordering::Relaxed);
+        signs.is_backpressured.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
-        signs.is_held_up.store(false, Ordering::Relaxed);
+        signs.is_backpressured.store(false, Ordering::Relaxed);
     }
 }
 
@@ -137,13 +138,13 @@ async fn ask<C: AsyncRead>(
 struct ResponseForwarder {
     frames: FrameTracker,
     /// True if a write to the client may be incomplete.
-    under_way: bool,
+    is_mid_write: bool,
 }
 
 impl ResponseForwarder {
     /// Forwards the session's messages to the client. A session closes only after the client's
     /// `Terminate` or its own error; any other close means that its process died.
-    async fn pass<C: AsyncWrite>(
+    async fn forward_responses<C: AsyncWrite>(
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
         to_client: &mut WriteHalf<C>,
@@ -154,56 +155,59 @@ impl ResponseForwarder {
         loop {
             let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
             else {
-                if signs.is_held_up.load(Ordering::Relaxed) && self.frames.is_between() {
-                    self.say(to_client, KNOCK).await?;
+                if signs.is_backpressured.load(Ordering::Relaxed) && self.frames.is_at_boundary() {
+                    self.write_to_client(to_client, KNOCK).await?;
                 }
                 continue;
             };
             // A process that dies may cause a connection reset.
             let read = read.unwrap_or(0);
             if read == 0 {
-                let in_order = signs.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
+                let in_order = signs.sent_terminate.load(Ordering::Relaxed)
+                    || self.frames.last_message_type() == ERROR;
                 let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
                 return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
             }
             // Results may come long after the request: a query string can have many statements, and
             // a client may read slowly.
-            if let Err(refusal) = watch.may_go_on() {
+            if let Err(refusal) = watch.check_authorized() {
                 return Ok(Some(refusal));
             }
-            for said in self.frames.sift(&chunk[..read]) {
+            for said in self.frames.split_reports(&chunk[..read]) {
                 match said {
                     SessionOutput::Question(question) => {
-                        if let Err(refusal) = watch.asked(&question).await {
+                        if let Err(refusal) = watch.on_query(&question).await {
                             return Ok(Some(refusal));
                         }
                     }
-                    SessionOutput::Answer(answer) => self.say(to_client, &answer).await?,
+                    SessionOutput::Answer(answer) => {
+                        self.write_to_client(to_client, &answer).await?
+                    }
                 }
             }
         }
     }
 
-    async fn say<C: AsyncWrite>(
+    async fn write_to_client<C: AsyncWrite>(
         &mut self,
         to_client: &mut WriteHalf<C>,
         bytes: &[u8],
     ) -> io::Result<()> {
-        self.under_way = true;
+        self.is_mid_write = true;
         to_client.write_all(bytes).await?;
         to_client.flush().await?;
-        self.under_way = false;
+        self.is_mid_write = false;
         Ok(())
     }
 
     /// Sends the final error, unless a message is partly written, and closes the connection.
-    async fn end<C: AsyncWrite>(
+    async fn close_with_error<C: AsyncWrite>(
         &self,
         to_client: &mut WriteHalf<C>,
         refusal: &FatalError,
     ) -> io::Result<()> {
-        if !self.under_way && self.frames.is_between() {
-            to_client.write_all(&refusal.message()).await?;
+        if !self.is_mid_write && self.frames.is_at_boundary() {
+            to_client.write_all(&refusal.to_message()).await?;
         }
         to_client.shutdown().await
     }
@@ -217,26 +221,26 @@ mod tests {
     use writ_model::sqlstate::AUTHENTICATION;
 
     use super::*;
-    use crate::wire::{QUESTION, message};
+    use crate::wire::{QUESTION, encode_message};
 
     /// Asks only for the right to read.
     struct AuthorizationOnly<F>(F);
 
     impl<F: Fn() -> Result<(), FatalError>> RelayHooks for AuthorizationOnly<F> {
-        fn may_go_on(&self) -> Result<(), FatalError> {
+        fn check_authorized(&self) -> Result<(), FatalError> {
             self.0()
         }
-        async fn ended(&self) -> FatalError {
+        async fn wait_for_end(&self) -> FatalError {
             std::future::pending().await
         }
-        async fn asked(&self, question: &[u8]) -> Result<(), FatalError> {
+        async fn on_query(&self, question: &[u8]) -> Result<(), FatalError> {
             let refused = FatalError::new(AUTHENTICATION, "it cannot be recorded");
             if question == b"recorded" { Ok(()) } else { Err(refused) }
         }
     }
 
     /// What a client hears that says this, one after the other, to a session that answers so.
-    async fn talk(
+    async fn run_relay(
         said: &[Vec<u8>],
         answer: impl AsyncFnOnce(UnixStream),
         may_go_on: impl Fn() -> Result<(), FatalError>,
@@ -261,7 +265,7 @@ mod tests {
 
     async fn echo(mut session: UnixStream) {
         session.read_exact(&mut [0; 5]).await.expect("the start");
-        session.write_all(&message(b'Z', b"I")).await.expect("ready");
+        session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
         let mut chunk = [0; 64];
         while let Ok(read @ 1..) = session.read(&mut chunk).await {
             session.write_all(&chunk[..read]).await.expect("said");
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_right_is_asked_for_at_each_statement() {
+    async fn access_is_rechecked_for_each_statement() {
         // For the greeting, for two statements and their answers, and for a third.
         let left = Cell::new(6);
         let right = || {
@@ -277,74 +281,75 @@ mod tests {
             let lost = FatalError::new(AUTHENTICATION, "no auditor any more");
             if left.get() > 0 { Ok(()) } else { Err(lost) }
         };
-        let query = message(b'Q', b"SELECT 1\0");
-        let (refusal, heard) = talk(&vec![query.clone(); 3], echo, right).await;
+        let query = encode_message(b'Q', b"SELECT 1\0");
+        let (refusal, heard) = run_relay(&vec![query.clone(); 3], echo, right).await;
         let refusal = refusal.expect("refused");
         assert_eq!(refusal.text, "no auditor any more");
-        let all = [message(b'Z', b"I"), query.clone(), query, refusal.message()].concat();
+        let all = [encode_message(b'Z', b"I"), query.clone(), query, refusal.to_message()].concat();
         assert_eq!(heard, all);
     }
 
     #[tokio::test]
-    async fn nothing_more_is_heard_once_the_right_is_lost() {
+    async fn no_output_is_forwarded_after_access_is_revoked() {
         for is_lost in [true, false] {
-            let answer = message(b'D', b"a row of a query sent in time");
+            let answer = encode_message(b'D', b"a row of a query sent in time");
             let late = async |mut session: UnixStream| {
                 session.read_exact(&mut [0; 5]).await.expect("the start");
                 session.write_all(&answer).await.expect("said");
             };
             let lost = || FatalError::new(AUTHENTICATION, "no auditor any more");
-            let (_, heard) = talk(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
+            let (_, heard) =
+                run_relay(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
             assert_eq!(heard.starts_with(&answer), !is_lost);
         }
     }
 
     #[tokio::test]
-    async fn a_session_that_dies_is_explained() {
+    async fn dead_session_is_reported_to_the_client_as_a_connection_failure() {
         let dying = async |mut session: UnixStream| {
             session.read_exact(&mut [0; 5]).await.expect("the start");
-            session.write_all(&message(b'Z', b"I")).await.expect("ready");
+            session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
         };
-        let (refusal, heard) = talk(&[], dying, || Ok(())).await;
+        let (refusal, heard) = run_relay(&[], dying, || Ok(())).await;
         let refusal = refusal.expect("it is said");
         assert_eq!(refusal.state, CONNECTION_FAILURE);
-        assert!(heard.ends_with(&refusal.message()));
+        assert!(heard.ends_with(&refusal.to_message()));
         // It ended because its client said so.
         let in_order = async |mut session: UnixStream| {
-            session.write_all(&message(b'Z', b"I")).await.expect("ready");
+            session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
             session.read_exact(&mut [0; 10]).await.expect("the start and the end");
         };
-        assert_eq!(talk(&[message(TERMINATE, b"")], in_order, || Ok(())).await.0, None);
+        assert_eq!(run_relay(&[encode_message(TERMINATE, b"")], in_order, || Ok(())).await.0, None);
         // Nothing can be said in the middle of a message.
         let cut = async |mut session: UnixStream| {
-            session.write_all(&message(b'D', b"half of it")[..9]).await.expect("half");
+            session.write_all(&encode_message(b'D', b"half of it")[..9]).await.expect("half");
             session.read_exact(&mut [0; 5]).await.expect("the start");
         };
-        assert_eq!(talk(&[], cut, || Ok(())).await.1.len(), 9);
+        assert_eq!(run_relay(&[], cut, || Ok(())).await.1.len(), 9);
     }
 
     #[tokio::test]
-    async fn nothing_is_heard_of_an_answer_whose_question_is_not_recorded() {
+    async fn result_is_withheld_if_its_query_cannot_be_recorded() {
         let session = async |mut session: UnixStream| {
             let said = [
-                message(QUESTION, b"recorded"),
-                message(b'D', b"an answer"),
-                message(QUESTION, b"lost"),
-                message(b'D', b"another"),
+                encode_message(QUESTION, b"recorded"),
+                encode_message(b'D', b"an answer"),
+                encode_message(QUESTION, b"lost"),
+                encode_message(b'D', b"another"),
             ];
             session.write_all(&said.concat()).await.expect("said");
         };
-        let (refusal, heard) = talk(&[], session, || Ok(())).await;
+        let (refusal, heard) = run_relay(&[], session, || Ok(())).await;
         let refusal = refusal.expect("refused");
         assert_eq!(refusal.text, "it cannot be recorded");
-        assert_eq!(heard, [message(b'D', b"an answer"), refusal.message()].concat());
+        assert_eq!(heard, [encode_message(b'D', b"an answer"), refusal.to_message()].concat());
     }
 
     #[tokio::test]
-    async fn a_message_that_is_too_long_is_not_waited_for() {
-        let mut huge = message(b'Q', b"");
+    async fn oversized_message_is_refused_from_its_header() {
+        let mut huge = encode_message(b'Q', b"");
         huge[1..].copy_from_slice(&u32::MAX.to_be_bytes());
-        let (refusal, _) = talk(&[huge], echo, || Ok(())).await;
+        let (refusal, _) = run_relay(&[huge], echo, || Ok(())).await;
         assert_eq!(refusal.expect("refused").state, TOO_LARGE);
     }
 }

@@ -54,13 +54,13 @@ const FREE_MAX: Duration = Duration::from_secs(60);
 /// The pool of runners.
 #[derive(Debug)]
 pub(crate) struct RunnerPool {
-    launch: ProcessLauncher,
+    launcher: ProcessLauncher,
     /// The parent of each runner's spill directory.
     spill: PathBuf,
     roster: watch::Receiver<WorkerRoster>,
     ledger: ResourceLedger,
-    places: Mutex<[Option<RunnerSlot>; RUNNERS_MAX]>,
-    taken: Notify,
+    slots: Mutex<[Option<RunnerSlot>; RUNNERS_MAX]>,
+    leased: Notify,
 }
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ pub(crate) enum KillReason {
 /// A lease on a runner for the duration of one statement.
 #[derive(Debug)]
 pub(crate) struct RunnerLease {
-    all: Arc<RunnerPool>,
+    pool: Arc<RunnerPool>,
     runner: Arc<RunnerProcess>,
     person: String,
 }
@@ -133,22 +133,29 @@ impl RunnerPool {
         roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
         let (ledger, (places, taken)) = (ResourceLedger::new()?, Default::default());
-        let all = Arc::new(Self { launch, spill, roster, ledger, places, taken });
-        all.add(&mut *all.places.lock()).transpose()?;
+        let all = Arc::new(Self {
+            launcher: launch,
+            spill,
+            roster,
+            ledger,
+            slots: places,
+            leased: taken,
+        });
+        all.spawn_runner(&mut *all.slots.lock()).transpose()?;
         Ok(all)
     }
 
     /// Leases a runner. In order of preference: the one that this person already uses, a free one,
     /// a new one, or the one with the fewest people.
     pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
-        let mut places = self.places.lock();
+        let mut places = self.slots.lock();
         let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
             places.iter().position(|place| place.as_ref().is_some_and(holds))
         };
         let known = first(&|place| place.is_alive() && place.people.contains_key(person))
             .or_else(|| first(&|place| place.is_free() && place.runner.started.is_cancelled()))
             .or_else(|| first(&RunnerSlot::is_free));
-        let at = known.map(Ok).or_else(|| self.add(&mut *places)).transpose()?;
+        let at = known.map(Ok).or_else(|| self.spawn_runner(&mut *places)).transpose()?;
         let place = match at {
             Some(at) => places[at].as_mut(),
             None => places.iter_mut().flatten().min_by_key(|it| (!it.is_alive(), it.people.len())),
@@ -158,16 +165,19 @@ impl RunnerPool {
             place.since = Instant::now();
         }
         *place.people.entry(person.to_owned()).or_default() += 1;
-        self.taken.notify_one();
+        self.leased.notify_one();
         Ok(RunnerLease {
-            all: Arc::clone(self),
+            pool: Arc::clone(self),
             runner: Arc::clone(&place.runner),
             person: person.into(),
         })
     }
 
     /// Starts a runner and returns its slot, or `None` if all slots are taken.
-    fn add(self: &Arc<Self>, places: &mut [Option<RunnerSlot>]) -> Option<io::Result<usize>> {
+    fn spawn_runner(
+        self: &Arc<Self>,
+        places: &mut [Option<RunnerSlot>],
+    ) -> Option<io::Result<usize>> {
         let at = places.iter().position(Option::is_none)?;
         let mut start = || {
             let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
@@ -175,11 +185,16 @@ impl RunnerPool {
             // On a full disk, the runner can still answer queries that fit in memory.
             let _none = private_directory(&spill);
             let account = (LEDGER_VARIABLE, self.ledger.name(at));
-            let process = self.launch.start(listener, &spill, account)?;
+            let process = self.launcher.start(listener, &spill, account)?;
             let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
             let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
             let runner = Arc::new(runner);
-            tokio::spawn(Arc::clone(self).keep(at, Arc::clone(&runner), process, spill));
+            tokio::spawn(Arc::clone(self).supervise_runner(
+                at,
+                Arc::clone(&runner),
+                process,
+                spill,
+            ));
             places[at] = Some(RunnerSlot { runner, people: HashMap::new(), since: Instant::now() });
             Ok(at)
         };
@@ -187,7 +202,7 @@ impl RunnerPool {
     }
 
     /// Supervises a runner from its start until its slot is free again.
-    async fn keep(
+    async fn supervise_runner(
         self: Arc<Self>,
         at: usize,
         runner: Arc<RunnerProcess>,
@@ -209,19 +224,20 @@ impl RunnerPool {
         runner.kill.cancel();
         self.ledger.clear(at);
         let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
-        self.places.lock()[at] = None;
+        self.slots.lock()[at] = None;
         runner.ended.cancel();
     }
 
     /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
     /// slot in the lake's ledger.
-    pub(crate) async fn look_after(self: &Arc<Self>, account: &LedgerSlot) {
+    pub(crate) async fn run_maintenance(self: &Arc<Self>, account: &LedgerSlot) {
         let mut had_room = Instant::now();
         loop {
-            self.keep_disk_free();
-            let all = self.keep_small(account, &mut had_room);
-            if !self.keep_enough(all) {
-                let _either = tokio::time::timeout(LOOK_AT_REST_EVERY, self.taken.notified()).await;
+            self.enforce_disk_reserve();
+            let all = self.enforce_memory_limit(account, &mut had_room);
+            if !self.resize_pool(all) {
+                let _either =
+                    tokio::time::timeout(LOOK_AT_REST_EVERY, self.leased.notified()).await;
                 had_room = Instant::now();
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -230,11 +246,11 @@ impl RunnerPool {
 
     /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
     /// otherwise hold them for hours.
-    fn keep_disk_free(&self) {
+    fn enforce_disk_reserve(&self) {
         if has_free(&self.spill, SHORT_BYTES) {
             return;
         }
-        for (at, place) in self.places.lock().iter().enumerate() {
+        for (at, place) in self.slots.lock().iter().enumerate() {
             if let Some(place) = place
                 && self.ledger.of(at, SharedResource::Disk) > 0
             {
@@ -245,8 +261,8 @@ impl RunnerPool {
 
     /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
     /// the number of bytes that count against the limit.
-    fn keep_small(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
-        let places = self.places.lock();
+    fn enforce_memory_limit(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
+        let places = self.slots.lock();
         let alive = places.iter().flatten().filter(|place| place.is_alive());
         let mut sizes: Vec<_> =
             alive.map(|it| (resident_memory::of(it.runner.id).unwrap_or_default(), it)).collect();
@@ -285,8 +301,8 @@ impl RunnerPool {
     }
 
     /// Stops idle runners, and starts a spare if needed. Returns true if any runner is leased.
-    fn keep_enough(self: &Arc<Self>, all: u64) -> bool {
-        let mut places = self.places.lock();
+    fn resize_pool(self: &Arc<Self>, all: u64) -> bool {
+        let mut places = self.slots.lock();
         let alive = || places.iter().flatten().filter(|place| place.is_alive());
         for free in alive().filter(|place| place.is_free()).skip(1) {
             if free.since.elapsed() > FREE_MAX {
@@ -297,7 +313,7 @@ impl RunnerPool {
         let is_wanted = longest.is_some_and(|taken| taken > SPARE_AFTER)
             && all < RESIDENT_BYTES_MAX / 2
             && !alive().any(RunnerSlot::is_free);
-        if is_wanted && let Some(Err(error)) = self.add(&mut *places) {
+        if is_wanted && let Some(Err(error)) = self.spawn_runner(&mut *places) {
             // A statement that needs a runner reports the error itself.
             tracing::debug!(%error, "no spare runner");
         }
@@ -313,13 +329,13 @@ impl RunnerLease {
         self.runner.socket.connect().await
     }
 
-    pub(crate) fn sizes(&self) -> ResidentSizes {
+    pub(crate) fn resident_sizes(&self) -> ResidentSizes {
         *self.runner.sizes.lock()
     }
 
     /// Kills a runner whose connection broke, and waits until it is gone. Returns the reason if the
     /// pool had already killed it.
-    pub(crate) async fn lost(&self) -> Option<KillReason> {
+    pub(crate) async fn reap_lost_runner(&self) -> Option<KillReason> {
         self.runner.kill.cancel();
         self.runner.ended.cancelled().await;
         self.runner.cause.get().copied()
@@ -333,7 +349,7 @@ impl RunnerLease {
         while ended.elapsed() < GRACE_WITHOUT_WORK {
             let worked =
                 resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
-            let is_alone = self.in_place(|place| place.people.values().sum::<usize>() == 1);
+            let is_alone = self.with_slot(|place| place.people.values().sum::<usize>() == 1);
             if worked.is_none_or(|worked| worked >= WORKED_MIN)
                 && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)
             {
@@ -341,20 +357,20 @@ impl RunnerLease {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        self.in_place(|place| place.kill(KillReason::Stubborn));
+        self.with_slot(|place| place.kill(KillReason::Stubborn));
         self.runner.ended.cancelled().await;
     }
 
     /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
-    fn in_place<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
-        let mut places = self.all.places.lock();
+    fn with_slot<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
+        let mut places = self.pool.slots.lock();
         places.iter_mut().flatten().find(|it| Arc::ptr_eq(&it.runner, &self.runner)).map(look)
     }
 }
 
 impl Drop for RunnerLease {
     fn drop(&mut self) {
-        self.in_place(|place| {
+        self.with_slot(|place| {
             place.people.retain(|person, leases| {
                 *leases -= usize::from(*person == self.person);
                 *leases > 0

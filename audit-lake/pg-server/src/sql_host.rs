@@ -48,7 +48,7 @@ pub struct SessionConnector {
     auditors: SessionEndpoint,
     others: SessionEndpoint,
     /// Cancelled once a non-auditor has connected.
-    others_came: CancellationToken,
+    others_connected: CancellationToken,
 }
 
 impl SessionConnector {
@@ -57,14 +57,14 @@ impl SessionConnector {
         if scope.is_of_an_auditor() {
             return self.auditors.connect().await;
         }
-        self.others_came.cancel();
+        self.others_connected.cancel();
         self.others.connect().await
     }
 
     /// Returns the endpoints that may have sessions.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = &SessionEndpoint> {
+    pub(crate) fn active_endpoints(&self) -> impl Iterator<Item = &SessionEndpoint> {
         std::iter::once(&self.auditors)
-            .chain(self.others_came.is_cancelled().then_some(&self.others))
+            .chain(self.others_connected.is_cancelled().then_some(&self.others))
     }
 }
 
@@ -100,7 +100,7 @@ impl SessionEndpoint {
 /// Keeps one session process running.
 #[derive(Debug)]
 struct ProcessSupervisor {
-    launch: ProcessLauncher,
+    launcher: ProcessLauncher,
     spill: PathBuf,
     /// The ledger, and the process's slot in it.
     ledger: (Arc<ResourceLedger>, usize),
@@ -124,7 +124,14 @@ impl SqlHost {
                     engine.clone(),
                 ))))
             };
-            return Ok((SessionConnector { auditors: here(), others: here(), others_came }, None));
+            return Ok((
+                SessionConnector {
+                    auditors: here(),
+                    others: here(),
+                    others_connected: others_came,
+                },
+                None,
+            ));
         };
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
         let [auditors, others] = [OF_AUDITORS, OF_AUDITORS + 1].map(|place| {
@@ -133,28 +140,34 @@ impl SqlHost {
             let (program, tables) = (program.clone(), tables.to_owned());
             let launch = ProcessLauncher { program, tables, key: engine.key() };
             let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
-            let supervisor = ProcessSupervisor { launch, spill, ledger, listener };
+            let supervisor = ProcessSupervisor { launcher: launch, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
         let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
-        let supervisors =
-            SessionSupervisors { of_auditors, of_others, others_came: others_came.clone() };
-        Ok((SessionConnector { auditors, others, others_came }, Some(supervisors)))
+        let supervisors = SessionSupervisors {
+            auditors: of_auditors,
+            others: of_others,
+            others_connected: others_came.clone(),
+        };
+        Ok((
+            SessionConnector { auditors, others, others_connected: others_came },
+            Some(supervisors),
+        ))
     }
 }
 
 /// Keeps both session processes running.
 #[derive(Debug)]
 pub struct SessionSupervisors {
-    of_auditors: ProcessSupervisor,
-    of_others: ProcessSupervisor,
-    others_came: CancellationToken,
+    auditors: ProcessSupervisor,
+    others: ProcessSupervisor,
+    others_connected: CancellationToken,
 }
 
 impl SessionSupervisors {
     /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
     pub async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
-        let Self { of_auditors, of_others, others_came } = self;
+        let Self { auditors: of_auditors, others: of_others, others_connected: others_came } = self;
         let others = async {
             // Remove the spill files of a killed process now, because the next one may not start
             // soon.
@@ -201,6 +214,9 @@ impl ProcessSupervisor {
             _ => private_directory(&self.spill)?,
         }
         let account = (SESSIONS_VARIABLE, self.ledger.0.name(self.ledger.1));
-        self.launch.start(self.listener.try_clone()?, &self.spill, account)?.run(roster, stop).await
+        self.launcher
+            .start(self.listener.try_clone()?, &self.spill, account)?
+            .run(roster, stop)
+            .await
     }
 }

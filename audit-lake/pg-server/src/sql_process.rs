@@ -53,34 +53,34 @@ const STUCK_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the worker thread count. It exceeds the core count, because a sort can hold a thread per
 /// core for seconds and must not delay the next query.
-fn threads() -> usize {
+fn worker_thread_count() -> usize {
     2 * std::thread::available_parallelism().map_or(1, usize::from) + 2
 }
 
 /// Configures a runtime's threads for a SQL process.
-pub fn prepare(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
+pub fn configure_runtime(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
     // Threads and runners inherit the session process's priority. If this fails, they run at normal
     // priority.
     if std::env::var_os(SESSIONS_VARIABLE).is_some() {
         let _refused = rustix::process::nice(NICENESS);
     }
     runtime
-        .worker_threads(threads())
+        .worker_threads(worker_thread_count())
         .thread_stack_size(STACK_BYTES)
         .max_blocking_threads(BLOCKING_THREADS_MAX)
 }
 
 /// Serves sessions over the lake's tables in `tables`, or serves queries if a session process
 /// started this one as a runner. The process exits with its parent. Its runtime should be
-/// configured by [`prepare`].
+/// configured by [`configure_runtime`].
 pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     limit_memory().map_err(LakeError::SqlProcess)?;
-    let (listener, key) = (inherited(), key());
+    let (listener, key) = (inherited_listener(), lake_public_key());
     let (listener, key) =
         (listener.map_err(LakeError::SqlProcess)?, key.map_err(LakeError::SqlProcess)?);
     match std::env::var(LEDGER_VARIABLE) {
         Ok(account) => {
-            call_this_process("writ-runner");
+            set_process_name("writ-runner");
             let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
             run_queries(listener, LogFollower::open(tables, key)?, Arc::new(account)).await
         }
@@ -89,11 +89,14 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
 }
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
-    call_this_process("writ-sessions");
+    set_process_name("writ-sessions");
     let (pulse, (tell, roster)) =
         (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
     let looked_at = pulse.clone();
-    watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;
+    start_watchdog(
+        move |roster| drop(tell.send_replace(roster)),
+        move || looked_at.exit_if_unhealthy(),
+    )?;
     // Run this same executable, even if it was upgraded on disk. The last argument is the tables
     // directory.
     let mut arguments: Vec<_> =
@@ -109,9 +112,9 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         async move { sessions.serve(stream).await }
     };
     tokio::select! {
-        () = pulse.beat() => Ok(()),
-        () = runners.look_after(&account) => Ok(()),
-        failed = accept(listener, serve) => failed,
+        () = pulse.run_heartbeat() => Ok(()),
+        () = runners.run_maintenance(&account) => Ok(()),
+        failed = accept_connections(listener, serve) => failed,
     }
 }
 
@@ -127,28 +130,29 @@ async fn run_queries(
     let share_the_disk = move || {
         account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)))
     };
-    watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
+    start_watchdog(move |roster| workers.set(roster), share_the_disk)
+        .map_err(LakeError::SqlProcess)?;
     // Warm up: the first session is slow to create.
     drop(engine.session().await?);
     let runner = QueryExecutor::new(engine);
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(accept(listener, |stream| runner.clone().serve(stream)))
+        runtime.block_on(accept_connections(listener, |stream| runner.clone().serve(stream)))
     });
     tokio::select! {
-        () = catch_up(follower) => Ok(()),
+        () = follow_log(follower) => Ok(()),
         failed = calls => failed.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess),
     }
 }
 
 /// Sets the process name that `ps` and `top` show. A process started as `/proc/self/exe` would
 /// otherwise be called `exe`.
-pub fn call_this_process(name: &str) {
+pub fn set_process_name(name: &str) {
     let _nameless = std::fs::write("/proc/self/comm", name);
 }
 
-fn key() -> io::Result<PublicKey> {
+fn lake_public_key() -> io::Result<PublicKey> {
     let key = std::env::var(KEY_VARIABLE).map_err(io::Error::other)?;
     key.parse().map_err(io::Error::other)
 }
@@ -156,7 +160,8 @@ fn key() -> io::Result<PublicKey> {
 /// Limits this process's address space, disables core dumps, and makes it the OOM killer's first
 /// victim.
 pub fn limit_memory() -> io::Result<()> {
-    let most = MEMORY_BYTES_MAX + ((threads() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
+    let most =
+        MEMORY_BYTES_MAX + ((worker_thread_count() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
     setrlimit(Resource::As, limit(most))?;
     // A core dump would contain audit records, and would delay the restart.
@@ -173,7 +178,7 @@ pub fn limit_memory() -> io::Result<()> {
 struct RuntimeHeartbeat(Arc<Mutex<Option<Instant>>>);
 
 impl RuntimeHeartbeat {
-    async fn beat(&self) {
+    async fn run_heartbeat(&self) {
         loop {
             *self.0.lock() = Some(Instant::now());
             tokio::time::sleep(LOOK_EVERY).await;
@@ -181,7 +186,7 @@ impl RuntimeHeartbeat {
     }
 
     /// Exits if this process is too large, or has no thread left for other sessions.
-    fn end_if_unwell(&self) {
+    fn exit_if_unhealthy(&self) {
         if resident_memory::of(std::process::id())
             .is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
         {
@@ -199,7 +204,7 @@ impl RuntimeHeartbeat {
 ///
 /// It exits the process when the parent ends, passes each roster to `tell`, and calls `look`
 /// periodically. The first roster is delivered before this returns.
-fn watch(
+fn start_watchdog(
     tell: impl Fn(WorkerRoster) + Send + 'static,
     look: impl Fn() + Send + 'static,
 ) -> io::Result<()> {
@@ -230,12 +235,12 @@ fn watch(
 }
 
 /// Returns the inherited listening socket for sessions or queries.
-fn inherited() -> io::Result<UnixListener> {
+fn inherited_listener() -> io::Result<UnixListener> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true).map(|()| listener)
 }
 
-async fn catch_up(follower: Arc<LogFollower>) {
+async fn follow_log(follower: Arc<LogFollower>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let follower = Arc::clone(&follower);
@@ -248,7 +253,7 @@ async fn catch_up(follower: Arc<LogFollower>) {
 }
 
 /// Accepts connections forever, and serves each in its own task.
-async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
+async fn accept_connections<F: Future<Output = io::Result<()>> + Send + 'static>(
     listener: UnixListener,
     serve: impl Fn(tokio::net::UnixStream) -> F,
 ) -> io::Result<()> {

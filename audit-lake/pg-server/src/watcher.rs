@@ -35,11 +35,11 @@ pub(super) struct SessionWatcher<'a> {
 
 impl SessionWatcher<'_> {
     /// Completes when the logged-in principal, or one that it acts for, is logged out.
-    async fn logged_out(&self) {
+    async fn wait_for_logout(&self) {
         let mut logouts = self.logouts.lock().await;
         loop {
             match logouts.recv().await {
-                Ok(id) if self.identity.involved().any(|involved| *involved == id) => return,
+                Ok(id) if self.identity.principal_chain().any(|involved| *involved == id) => return,
                 Ok(_) => {}
                 // Some logouts were missed, and one of them may apply to this session.
                 Err(broadcast::error::RecvError::Lagged(_)) => return,
@@ -48,7 +48,7 @@ impl SessionWatcher<'_> {
         }
     }
 
-    fn question(&self, asked: &QueryReport) -> LakeQuery {
+    fn query_record(&self, asked: &QueryReport) -> LakeQuery {
         let actor = self.identity.token.actor();
         LakeQuery {
             principal: actor.principal.id.clone(),
@@ -57,54 +57,59 @@ impl SessionWatcher<'_> {
             application_name: self.application
                 [..self.application.floor_char_boundary(NAME_BYTES_MAX)]
                 .to_owned(),
-            binds: asked.binds(),
-            text: TextValue::Clear(asked.text()),
+            binds: asked.bind_values(),
+            text: TextValue::Clear(asked.recorded_sql()),
         }
     }
 }
 
 impl RelayHooks for SessionWatcher<'_> {
-    fn may_go_on(&self) -> Result<(), FatalError> {
+    fn check_authorized(&self) -> Result<(), FatalError> {
         let PgPorts { authenticator, clock, .. } = self.ports;
-        let still_reads = authenticator.still_reads(self.identity, clock());
+        let still_reads = authenticator.check_read_access(self.identity, clock());
         still_reads.map_err(|error| FatalError::new(AUTHENTICATION, error.to_string()))
     }
 
-    async fn ended(&self) -> FatalError {
+    async fn wait_for_end(&self) -> FatalError {
         loop {
             let why = tokio::select! {
                 () = self.ports.stop.cancelled() => Some("the lake is shutting down; connect again when it is back"),
-                () = self.logged_out() => Some("an administrator has ended your sessions"),
+                () = self.wait_for_logout() => Some("an administrator has ended your sessions"),
                 () = tokio::time::sleep(LOOK_EVERY) => None,
             };
             // C6: no session outlives its token.
-            if let Some(refusal) =
-                self.may_go_on().err().or(why.map(|why| FatalError::new(ADMIN_SHUTDOWN, why)))
+            if let Some(refusal) = self
+                .check_authorized()
+                .err()
+                .or(why.map(|why| FatalError::new(ADMIN_SHUTDOWN, why)))
             {
                 return refusal;
             }
         }
     }
 
-    async fn asked(&self, question: &[u8]) -> Result<(), FatalError> {
+    async fn on_query(&self, question: &[u8]) -> Result<(), FatalError> {
         let refusal = |why: &str| {
             let text = format!(
                 "the query cannot be recorded, so its result is withheld: {why}; try again, and check the lake's log if the problem persists"
             );
             FatalError::new(UNAVAILABLE, text)
         };
-        let asked =
-            QueryReport::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
+        let asked = QueryReport::decode(question)
+            .ok_or_else(|| refusal("the query could not be decoded"))?;
         let recorder = &self.ports.recorder;
-        if !recorder.has_room(
+        if !recorder.try_charge_quota(
             &self.identity.token.actor().principal.id,
             question.len() + BESIDE_QUESTION_BYTES,
         ) {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
-        recorder.write(self.question(&asked)).await.map_err(|error| refusal(&error.to_string()))?;
-        self.ports.usage.questions.fetch_add(1, Ordering::Relaxed);
+        recorder
+            .record_query(self.query_record(&asked))
+            .await
+            .map_err(|error| refusal(&error.to_string()))?;
+        self.ports.usage.queries.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ impl FatalError {
     }
 
     /// Encodes an `ErrorResponse` with severity FATAL.
-    pub(super) fn message(&self) -> Vec<u8> {
+    pub(super) fn to_message(&self) -> Vec<u8> {
         let fields = [('S', "FATAL"), ('V', "FATAL"), ('C', self.state.0), ('M', &self.text)];
         let mut body = String::new();
         for (kind, value) in fields {
@@ -36,12 +36,12 @@ impl FatalError {
             body.push('\0');
         }
         body.push('\0');
-        message(ERROR, body.as_bytes())
+        encode_message(ERROR, body.as_bytes())
     }
 }
 
 /// Encodes a message with this type byte and body.
-pub(super) fn message(kind: u8, body: &[u8]) -> Vec<u8> {
+pub(super) fn encode_message(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len() + LENGTH_BYTES).unwrap_or(u32::MAX);
     [[kind].as_slice(), &length.to_be_bytes(), body].concat()
 }
@@ -49,13 +49,13 @@ pub(super) fn message(kind: u8, body: &[u8]) -> Vec<u8> {
 /// Tracks message boundaries in a byte stream.
 #[derive(Debug, Default)]
 pub(super) struct FrameTracker {
-    head: Vec<u8>,
+    header: Vec<u8>,
     /// The number of bytes of the current message that are still to come.
-    rest: usize,
+    remaining: usize,
     /// The type of the last message that began.
     kind: u8,
     /// The part of a query report that has been received so far.
-    question: Vec<u8>,
+    partial_report: Vec<u8>,
 }
 
 /// A piece of a session's output.
@@ -69,41 +69,41 @@ pub(super) enum SessionOutput {
 
 impl FrameTracker {
     /// Advances over `bytes`. Returns the length of the longest message that starts in them.
-    pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
-        self.follow(bytes, |_, _, _| {})
+    pub(super) fn advance(&mut self, bytes: &[u8]) -> usize {
+        self.advance_with(bytes, |_, _, _| {})
     }
 
-    /// Like [`Self::pass`], and calls `part` with the message type, each piece of the message, and
+    /// Like [`Self::advance`], and calls `part` with the message type, each piece of the message, and
     /// whether it is the last piece. The first piece is the header.
-    fn follow(&mut self, mut bytes: &[u8], mut part: impl FnMut(u8, &[u8], bool)) -> usize {
+    fn advance_with(&mut self, mut bytes: &[u8], mut part: impl FnMut(u8, &[u8], bool)) -> usize {
         let mut longest = 0;
         while !bytes.is_empty() {
-            let inside = self.rest.min(bytes.len());
+            let inside = self.remaining.min(bytes.len());
             if inside > 0 {
-                self.rest -= inside;
-                part(self.kind, &bytes[..inside], self.rest == 0);
+                self.remaining -= inside;
+                part(self.kind, &bytes[..inside], self.remaining == 0);
             }
             let (head, later) = bytes[inside..]
-                .split_at_checked(HEAD_BYTES - self.head.len())
+                .split_at_checked(HEAD_BYTES - self.header.len())
                 .unwrap_or((&bytes[inside..], &[]));
-            self.head.extend(head);
+            self.header.extend(head);
             bytes = later;
-            if let [kind, a, b, c, d] = self.head[..] {
+            if let [kind, a, b, c, d] = self.header[..] {
                 self.kind = kind;
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
-                self.rest = length.saturating_sub(LENGTH_BYTES);
+                self.remaining = length.saturating_sub(LENGTH_BYTES);
                 longest = longest.max(length);
-                part(kind, &self.head, self.rest == 0);
-                self.head.clear();
+                part(kind, &self.header, self.remaining == 0);
+                self.header.clear();
             }
         }
         longest
     }
 
     /// Splits a session's output into bytes for the client and query reports, in order.
-    pub(super) fn sift(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
-        let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.question));
-        self.follow(bytes, |kind, part, is_last| {
+    pub(super) fn split_reports(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
+        let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.partial_report));
+        self.advance_with(bytes, |kind, part, is_last| {
             if kind != QUESTION {
                 match said.last_mut() {
                     Some(SessionOutput::Answer(answer)) => answer.extend(part),
@@ -117,17 +117,17 @@ impl FrameTracker {
                 question.clear();
             }
         });
-        self.question = question;
+        self.partial_report = question;
         said
     }
 
     /// Returns true if the stream is at a message boundary.
-    pub(super) fn is_between(&self) -> bool {
-        self.rest == 0 && self.head.is_empty()
+    pub(super) fn is_at_boundary(&self) -> bool {
+        self.remaining == 0 && self.header.is_empty()
     }
 
     /// Returns the type of the last message that began, or 0 if there was none.
-    pub(super) fn kind(&self) -> u8 {
+    pub(super) fn last_message_type(&self) -> u8 {
         self.kind
     }
 }
@@ -139,38 +139,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_end_where_they_end_however_they_are_cut() {
-        let error = FatalError::new(TOO_LARGE, "a\0b").message();
+    fn message_boundaries_are_tracked_for_any_chunk_size() {
+        let error = FatalError::new(TOO_LARGE, "a\0b").to_message();
         assert!(error.ends_with(b"Mab\0\0"));
-        let stream =
-            [message(b'Z', b"I"), message(b'n', b""), message(b'D', &[7; 300]), error].concat();
+        let stream = [
+            encode_message(b'Z', b"I"),
+            encode_message(b'n', b""),
+            encode_message(b'D', &[7; 300]),
+            error,
+        ]
+        .concat();
         let ends = [6, 11, 316, stream.len()];
         for size in 1..=stream.len() {
             let (mut frames, mut longest, mut at) = (FrameTracker::default(), 0, 0);
             for chunk in stream.chunks(size) {
-                longest = longest.max(frames.pass(chunk));
+                longest = longest.max(frames.advance(chunk));
                 at += chunk.len();
-                assert_eq!(frames.is_between(), ends.contains(&at), "{size}: {at}");
+                assert_eq!(frames.is_at_boundary(), ends.contains(&at), "{size}: {at}");
             }
-            assert_eq!((longest, frames.kind()), (304, ERROR), "{size}");
+            assert_eq!((longest, frames.last_message_type()), (304, ERROR), "{size}");
         }
     }
     #[test]
-    fn questions_are_taken_out_however_they_are_cut() {
+    fn query_reports_are_extracted_for_any_chunk_size() {
         let stream = [
-            message(b'Z', b"I"),
-            message(QUESTION, b"one"),
-            message(QUESTION, b"two"),
-            message(b'D', &[7; 30]),
-            message(QUESTION, b""),
-            message(b'C', b"x"),
+            encode_message(b'Z', b"I"),
+            encode_message(QUESTION, b"one"),
+            encode_message(QUESTION, b"two"),
+            encode_message(b'D', &[7; 30]),
+            encode_message(QUESTION, b""),
+            encode_message(b'C', b"x"),
         ]
         .concat();
-        let answer = [message(b'Z', b"I"), message(b'D', &[7; 30]), message(b'C', b"x")].concat();
+        let answer = [
+            encode_message(b'Z', b"I"),
+            encode_message(b'D', &[7; 30]),
+            encode_message(b'C', b"x"),
+        ]
+        .concat();
         for size in 1..=stream.len() {
             let (mut frames, mut heard, mut asked) =
                 (FrameTracker::default(), Vec::new(), Vec::new());
-            for said in stream.chunks(size).flat_map(|chunk| frames.sift(chunk)) {
+            for said in stream.chunks(size).flat_map(|chunk| frames.split_reports(chunk)) {
                 match said {
                     SessionOutput::Answer(bytes) => heard.extend(bytes),
                     // Where it stands among the answers.

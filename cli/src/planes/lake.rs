@@ -9,7 +9,7 @@ use writ_audit_lake::eraser::{Eraser, ErasureCounts};
 use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram, worker};
 use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
-pub(crate) use writ_lake_pg_server::sql_process::prepare as prepare_sql;
+pub(crate) use writ_lake_pg_server::sql_process::configure_runtime as prepare_sql;
 use writ_lake_query::workers::{SHARE_BYTES, WorkerPoolConfig};
 use writ_lake_store::bucket::Bucket;
 use writ_lake_store::erasure::ErasureFilter;
@@ -96,7 +96,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         data_dir,
     };
     let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
-    sql_process::call_this_process("writ");
+    sql_process::set_process_name("writ");
     sql_process::limit_memory().map_err(|error| failed(&error))?;
     let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;

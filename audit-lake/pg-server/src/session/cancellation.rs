@@ -19,7 +19,7 @@ const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
 
 /// Starts a statement with the client's timeout `given`. The returned future completes with the
 /// error for the client when the statement must end.
-pub(super) async fn end_of_statement(
+pub(super) async fn statement_interrupt(
     cancel: &ConnectionHandle,
     given: Option<Duration>,
     gone: CancellationToken,
@@ -34,9 +34,9 @@ pub(super) async fn end_of_statement(
             }
         };
         tokio::select! {
-            () = gone.cancelled() => ended("canceling statement: the client has disconnected".to_owned()),
-            () = cancelled => ended("canceling statement due to user request".to_owned()),
-            () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
+            () = gone.cancelled() => cancelled_error("canceling statement: the client has disconnected".to_owned()),
+            () = cancelled => cancelled_error("canceling statement due to user request".to_owned()),
+            () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => cancelled_error(match given {
                 Some(_) => "canceling statement due to statement timeout".to_owned(),
                 None => format!(
                     "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
@@ -49,13 +49,13 @@ pub(super) async fn end_of_statement(
 
 /// Runs a statement and turns a panic into an error, so that the session continues. DataFusion
 /// panics when some joins run out of memory.
-pub(super) async fn survive<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn catch_panic<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
         let text = "the query engine aborted this statement, possibly because it ran out of memory; query less data at a time";
         Err(pg_error(INTERNAL, text))
     })
 }
 
-fn ended(text: String) -> DataFusionError {
+fn cancelled_error(text: String) -> DataFusionError {
     pg_error(ENDED, text)
 }

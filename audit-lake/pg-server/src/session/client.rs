@@ -38,25 +38,25 @@ pub(super) enum ClientInput {
 }
 
 pub(super) struct ClientConnection {
-    link: MessageStream,
+    stream: MessageStream,
     context: DecodeContext,
     /// The memory reservation for the last message, if it was long. Released when the next one is
     /// read.
-    room: Option<TransitPermit>,
-    pub(super) questions: QueryReporter,
+    permit: Option<TransitPermit>,
+    pub(super) reporter: QueryReporter,
 }
 
 impl ClientConnection {
     pub(super) fn new(link: MessageStream, questions: QueryReporter) -> Self {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = false;
-        Self { link, context, room: None, questions }
+        Self { stream: link, context, permit: None, reporter: questions }
     }
 
     /// Reads the startup message. Returns `None` if the client disconnects.
-    pub(super) async fn startup(&mut self) -> io::Result<Option<Startup>> {
-        while self.link.hear().await? {
-            if let Some(startup) = Startup::decode(&mut self.link.heard, &self.context)? {
+    pub(super) async fn read_startup(&mut self) -> io::Result<Option<Startup>> {
+        while self.stream.flush_and_read().await? {
+            if let Some(startup) = Startup::decode(&mut self.stream.received, &self.context)? {
                 self.context.awaiting_frontend_startup = false;
                 return Ok(Some(startup));
             }
@@ -69,7 +69,7 @@ impl ClientConnection {
     ///
     /// A long message must obtain memory and arrive before `end` completes. If `is_skipping` is
     /// set, all messages but Sync, Flush and Terminate are discarded.
-    pub(super) async fn next(
+    pub(super) async fn next_message(
         &mut self,
         turns: &PersonQuota,
         is_skipping: bool,
@@ -77,29 +77,33 @@ impl ClientConnection {
     ) -> io::Result<Option<ClientInput>> {
         // Release the last query, which may be large, because the client may stay idle for a long
         // time.
-        self.link();
-        self.questions.end();
-        self.room = None;
-        self.link.drain().await?;
-        let Ok((kind, bytes)) = self.link.head().await else { return Ok(None) };
+        self.stream_after_report();
+        self.reporter.end_statement();
+        self.permit = None;
+        self.stream.flush_if_full().await?;
+        let Ok((kind, bytes)) = self.stream.peek_header().await else { return Ok(None) };
         let mut message = match (WITHOUT_BODY.contains(&kind), COPIES * bytes > LONG_BYTES) {
-            (true, true) => return self.refuse_format().await,
+            (true, true) => return self.reject_malformed_message().await,
             (false, _) if is_skipping => {
-                return self.link.skip().await.map(|_| Some(ClientInput::Skipped));
+                return self.stream.skip_message().await.map(|_| Some(ClientInput::Skipped));
             }
-            (_, false) => self.link.message().await?,
+            (_, false) => self.stream.read_raw_message().await?,
             (false, true) => {
                 self.flush().await?;
-                let whole =
-                    async { (turns.heard.room(COPIES * bytes).await, self.link.message().await) };
+                let whole = async {
+                    (
+                        turns.received.reserve(COPIES * bytes).await,
+                        self.stream.read_raw_message().await,
+                    )
+                };
                 tokio::select! {
                     biased;
                     (room, message) = whole => {
-                        self.room = room;
+                        self.permit = room;
                         message?
                     }
                     why = end => {
-                        let is_unnamed = self.link.skip().await? == Some(0);
+                        let is_unnamed = self.stream.skip_message().await? == Some(0);
                         return Ok(Some(ClientInput::Ended { kind, is_unnamed, why }));
                     }
                 }
@@ -109,47 +113,49 @@ impl ClientConnection {
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         match catch_unwind(AssertUnwindSafe(decode)) {
             Ok(Ok(Some(decoded))) => Ok(Some(ClientInput::Message(decoded))),
-            _ => self.refuse_format().await,
+            _ => self.reject_malformed_message().await,
         }
     }
 
-    async fn refuse_format(&mut self) -> io::Result<Option<ClientInput>> {
+    async fn reject_malformed_message(&mut self) -> io::Result<Option<ClientInput>> {
         let text = "invalid message format".to_owned();
-        self.refuse("FATAL", &PgError { state: PROTOCOL_VIOLATION, text });
+        self.send_error("FATAL", &PgError { state: PROTOCOL_VIOLATION, text });
         self.flush().await.map(|()| None)
     }
 
     /// Returns the connection, after queueing the audit report if the statement has read the lake.
-    pub(super) fn link(&mut self) -> &mut MessageStream {
-        if let Some(question) = self.questions.to_say() {
-            self.link.say(&question);
+    pub(super) fn stream_after_report(&mut self) -> &mut MessageStream {
+        if let Some(question) = self.reporter.take_pending_report() {
+            self.stream.queue_message(&question);
         }
-        &mut self.link
+        &mut self.stream
     }
 
     /// Reports immediately that the statement reads the lake. Its running time also reveals
     /// information, and the client may disconnect before it ends.
-    pub(super) async fn announce(&mut self) -> io::Result<()> {
-        self.questions.reads_the_lake();
-        self.link().flush().await
+    pub(super) async fn report_lake_read(&mut self) -> io::Result<()> {
+        self.reporter.mark_lake_read();
+        self.stream_after_report().flush().await
     }
 
-    pub(super) fn say(&mut self, message: &PgWireBackendMessage) {
-        self.link().say(message);
+    pub(super) fn queue_message(&mut self, message: &PgWireBackendMessage) {
+        self.stream_after_report().queue_message(message);
     }
 
-    pub(super) fn complete(&mut self, tag: &str) {
-        self.say(&PgWireBackendMessage::CommandComplete(CommandComplete::new(tag.to_owned())));
+    pub(super) fn send_command_complete(&mut self, tag: &str) {
+        self.queue_message(&PgWireBackendMessage::CommandComplete(CommandComplete::new(
+            tag.to_owned(),
+        )));
     }
 
-    pub(super) fn refuse(&mut self, severity: &str, fault: &PgError) {
+    pub(super) fn send_error(&mut self, severity: &str, fault: &PgError) {
         let fields =
             [(b'S', severity), (b'V', severity), (b'C', fault.state.0), (b'M', &fault.text)];
         let fields = fields.map(|(kind, text)| (kind, text.replace('\0', "")));
-        self.say(&PgWireBackendMessage::ErrorResponse(ErrorResponse::new(fields.into())));
+        self.queue_message(&PgWireBackendMessage::ErrorResponse(ErrorResponse::new(fields.into())));
     }
 
-    pub(super) fn describe(&mut self, columns: &[ResultColumn], formats: &FormatCodes) {
+    pub(super) fn send_row_description(&mut self, columns: &[ResultColumn], formats: &FormatCodes) {
         let field = |(at, (name, kind)): (usize, &ResultColumn)| {
             FieldDescription::new(
                 name.replace('\0', ""),
@@ -161,12 +167,12 @@ impl ClientConnection {
                 formats.is_binary(at).into(),
             )
         };
-        self.say(&PgWireBackendMessage::RowDescription(RowDescription::new(
+        self.queue_message(&PgWireBackendMessage::RowDescription(RowDescription::new(
             columns.iter().enumerate().map(field).collect(),
         )));
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        self.link.flush().await
+        self.stream.flush().await
     }
 }

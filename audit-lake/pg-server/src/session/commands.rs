@@ -124,15 +124,15 @@ pub(super) enum SessionCommand {
 
 impl SessionCommand {
     /// Parses one statement. Also returns its query, if it has one.
-    pub(super) fn read(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
+    pub(super) fn parse(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
         let grammar = BoundedDialect::default();
         let mut words = CommandParser(grammar.parser(tokens), None);
-        let command = words.command()?;
-        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected()) }
+        let command = words.parse_command()?;
+        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected_token()) }
     }
 
     /// Returns true if the tokens start a command that cannot contain a query.
-    pub(super) fn is_plain(tokens: &[Token]) -> bool {
+    pub(super) fn is_queryless(tokens: &[Token]) -> bool {
         let Some(Token::Word(first)) = tokens.first() else { return false };
         let is_it = |words: &&str| {
             words.split(' ').next().is_some_and(|word| first.value.eq_ignore_ascii_case(word))
@@ -141,7 +141,7 @@ impl SessionCommand {
     }
 
     /// Returns true if the command is allowed in a failed transaction.
-    pub(super) fn ends_failure(&self) -> bool {
+    pub(super) fn is_allowed_when_aborted(&self) -> bool {
         matches!(self, Self::Empty | Self::End { .. } | Self::RollbackTo(_))
     }
 }
@@ -154,7 +154,7 @@ impl CommandParser<'_> {
         self.0.peek_token_ref().token == Token::EOF
     }
 
-    pub(super) fn unexpected(&self) -> DataFusionError {
+    pub(super) fn unexpected_token(&self) -> DataFusionError {
         let near = if self.is_at_end() {
             "end of input".to_owned()
         } else {
@@ -163,41 +163,43 @@ impl CommandParser<'_> {
         pg_error(SYNTAX_ERROR, format!("syntax error at {near}"))
     }
 
-    fn is(&self, at: usize, word: &str) -> bool {
+    fn is_keyword_at(&self, at: usize, word: &str) -> bool {
         matches!(&self.0.peek_nth_token_ref(at).token, Token::Word(its) if its.quote_style.is_none() && its.value.eq_ignore_ascii_case(word))
     }
 
     /// Consumes these space-separated keywords if all of them come next. Returns true if it did.
-    pub(super) fn take(&mut self, words: &str) -> bool {
-        let come = words.split(' ').enumerate().all(|(at, word)| self.is(at, word));
+    pub(super) fn eat_words(&mut self, words: &str) -> bool {
+        let come = words.split(' ').enumerate().all(|(at, word)| self.is_keyword_at(at, word));
         words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
         come
     }
 
-    fn one_of<'w>(&mut self, choices: &[&'w str]) -> Option<&'w str> {
-        choices.iter().copied().find(|words| self.take(words))
+    fn eat_one_of<'w>(&mut self, choices: &[&'w str]) -> Option<&'w str> {
+        choices.iter().copied().find(|words| self.eat_words(words))
     }
 
-    fn expect(&mut self, words: &str) -> Result<()> {
-        if self.take(words) { Ok(()) } else { Err(self.unexpected()) }
+    fn expect_words(&mut self, words: &str) -> Result<()> {
+        if self.eat_words(words) { Ok(()) } else { Err(self.unexpected_token()) }
     }
 
-    pub(super) fn mark(&mut self, token: &Token) -> bool {
+    pub(super) fn eat_token(&mut self, token: &Token) -> bool {
         self.0.consume_token(token)
     }
 
-    pub(super) fn name(&mut self) -> Result<String> {
-        let Token::Word(word) = self.0.peek_token().token else { return Err(self.unexpected()) };
+    pub(super) fn parse_name(&mut self) -> Result<String> {
+        let Token::Word(word) = self.0.peek_token().token else {
+            return Err(self.unexpected_token());
+        };
         self.0.advance_token();
         Ok(if word.quote_style.is_some() { word.value } else { word.value.to_ascii_lowercase() })
     }
 
     /// Parses an identifier, a string or a number.
-    pub(super) fn value(&mut self) -> Result<String> {
-        let sign = if self.mark(&Token::Minus) {
+    pub(super) fn parse_value(&mut self) -> Result<String> {
+        let sign = if self.eat_token(&Token::Minus) {
             "-"
         } else {
-            self.mark(&Token::Plus);
+            self.eat_token(&Token::Plus);
             ""
         };
         match self.0.peek_token().token {
@@ -205,17 +207,17 @@ impl CommandParser<'_> {
                 self.0.advance_token();
                 Ok(format!("{sign}{text}"))
             }
-            _ => self.name(),
+            _ => self.parse_name(),
         }
     }
 
     /// Parses one or more comma-separated items.
-    pub(super) fn list<T>(
+    pub(super) fn parse_list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<Vec<T>> {
         let mut items = vec![item(self)?];
-        while self.mark(&Token::Comma) {
+        while self.eat_token(&Token::Comma) {
             items.push(item(self)?);
         }
         Ok(items)
@@ -223,67 +225,76 @@ impl CommandParser<'_> {
 
     /// Parses a comma-separated list and its closing parenthesis. The opening one must already be
     /// consumed.
-    pub(super) fn enclosed<T>(
+    pub(super) fn parse_list_to_paren<T>(
         &mut self,
         item: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let items = self.list(item)?;
-        if self.mark(&Token::RParen) { Ok(items) } else { Err(self.unexpected()) }
+        let items = self.parse_list(item)?;
+        if self.eat_token(&Token::RParen) { Ok(items) } else { Err(self.unexpected_token()) }
     }
 
     /// Parses the value of an option in parentheses. Returns `None` if it has no value.
-    pub(super) fn said(&mut self) -> Result<Option<String>> {
+    pub(super) fn parse_option_value(&mut self) -> Result<Option<String>> {
         if matches!(self.0.peek_token_ref().token, Token::Comma | Token::RParen) {
             Ok(None)
         } else {
-            self.value().map(Some)
+            self.parse_value().map(Some)
         }
     }
 
-    fn query(&mut self) -> Result<Box<Query>> {
-        if WRITING.iter().any(|word| self.is(0, word)) {
+    fn parse_query(&mut self) -> Result<Box<Query>> {
+        if WRITING.iter().any(|word| self.is_keyword_at(0, word)) {
             return Err(read_only_error());
         }
-        let begins = ["select", "with", "values"].iter().any(|word| self.is(0, word))
+        let begins = ["select", "with", "values"].iter().any(|word| self.is_keyword_at(0, word))
             || self.0.peek_token_ref().token == Token::LParen;
-        if begins { self.0.parse_query().map_err(syntax_error) } else { Err(self.unexpected()) }
+        if begins {
+            self.0.parse_query().map_err(syntax_error)
+        } else {
+            Err(self.unexpected_token())
+        }
     }
 
     /// Parses the rest of the statement as a query.
-    fn query_for(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
-        self.1 = Some(self.query()?);
+    fn parse_query_for(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
+        self.1 = Some(self.parse_query()?);
         Ok(SessionCommand::Query(purpose))
     }
 
-    fn command(&mut self) -> Result<SessionCommand> {
-        let name_or_all =
-            |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
-        Ok(match self.one_of(&COMMANDS) {
-            None => self.query_for(QueryPurpose::Answer)?,
-            Some("explain") => self.explain()?,
-            Some("copy") => self.copy()?,
-            Some("declare") => self.declare()?,
-            Some(word @ ("fetch" | "move")) => self.fetch(word == "move")?,
+    fn parse_command(&mut self) -> Result<SessionCommand> {
+        let name_or_all = |words: &mut Self| {
+            if words.eat_words("all") { Ok(None) } else { words.parse_name().map(Some) }
+        };
+        Ok(match self.eat_one_of(&COMMANDS) {
+            None => self.parse_query_for(QueryPurpose::Answer)?,
+            Some("explain") => self.parse_explain()?,
+            Some("copy") => self.parse_copy()?,
+            Some("declare") => self.parse_declare()?,
+            Some(word @ ("fetch" | "move")) => self.parse_fetch(word == "move")?,
             Some("close") => SessionCommand::Close(name_or_all(self)?),
-            Some("set") => SessionCommand::Set(self.set()?, "SET".into()),
-            Some("reset") if self.take("all") => SessionCommand::ResetAll,
+            Some("set") => SessionCommand::Set(self.parse_set()?, "SET".into()),
+            Some("reset") if self.eat_words("all") => SessionCommand::ResetAll,
             Some("reset") => SessionCommand::Set(
-                vec![SettingChange { name: self.setting()?, value: None, is_local: false }],
+                vec![SettingChange {
+                    name: self.parse_setting_name()?,
+                    value: None,
+                    is_local: false,
+                }],
                 "RESET".into(),
             ),
-            Some("show") => self.show()?,
+            Some("show") => self.parse_show()?,
             Some(word @ ("begin" | "start transaction")) => {
-                self.one_of(&["work", "transaction"]);
+                self.eat_one_of(&["work", "transaction"]);
                 SessionCommand::Begin(
-                    self.modes("", true)?,
+                    self.parse_transaction_modes("", true)?,
                     if word == "begin" { "BEGIN" } else { "START TRANSACTION" }.into(),
                 )
             }
-            Some("savepoint") => SessionCommand::Savepoint(self.name()?),
-            Some("release") => SessionCommand::Release(self.behind("savepoint")?),
+            Some("savepoint") => SessionCommand::Savepoint(self.parse_name()?),
+            Some("release") => SessionCommand::Release(self.parse_name_after("savepoint")?),
             Some("discard") => match self
-                .one_of(&["all", "plans", "sequences", "temporary", "temp"])
-                .ok_or_else(|| self.unexpected())?
+                .eat_one_of(&["all", "plans", "sequences", "temporary", "temp"])
+                .ok_or_else(|| self.unexpected_token())?
             {
                 "all" => SessionCommand::DiscardAll,
                 "plans" => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
@@ -291,23 +302,24 @@ impl CommandParser<'_> {
                 _ => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
             },
             Some("deallocate") => {
-                self.take("prepare");
+                self.eat_words("prepare");
                 SessionCommand::Deallocate(name_or_all(self)?)
             }
             // Connection poolers send this before they reuse a connection.
-            Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
+            Some("unlisten") if self.eat_token(&Token::Mul) || self.parse_name().is_ok() => {
                 SessionCommand::Set(Vec::new(), "UNLISTEN".into())
             }
             Some("prepare" | "unlisten") => {
                 return Err(unsupported("PREPARE; drivers' own prepared statements work"));
             }
             Some(word) => {
-                self.one_of(&["work", "transaction"]);
-                match word == "rollback" && self.take("to") {
-                    true => SessionCommand::RollbackTo(self.behind("savepoint")?),
+                self.eat_one_of(&["work", "transaction"]);
+                match word == "rollback" && self.eat_words("to") {
+                    true => SessionCommand::RollbackTo(self.parse_name_after("savepoint")?),
                     false => SessionCommand::End {
                         commits: ["commit", "end"].contains(&word),
-                        chains: self.one_of(&["and chain", "and no chain"]) == Some("and chain"),
+                        chains: self.eat_one_of(&["and chain", "and no chain"])
+                            == Some("and chain"),
                     },
                 }
             }
@@ -315,16 +327,18 @@ impl CommandParser<'_> {
     }
 
     /// Parses a name, optionally preceded by the keyword `word`.
-    fn behind(&mut self, word: &str) -> Result<String> {
-        self.take(word);
-        self.name()
+    fn parse_name_after(&mut self, word: &str) -> Result<String> {
+        self.eat_words(word);
+        self.parse_name()
     }
 
-    fn explain(&mut self) -> Result<SessionCommand> {
+    fn parse_explain(&mut self) -> Result<SessionCommand> {
         let (mut analyze, mut verbose) =
-            (self.one_of(&["analyze", "analyse"]).is_some(), self.take("verbose"));
-        if !self.is(1, "select") && self.mark(&Token::LParen) {
-            for (name, value) in self.enclosed(|words| Ok((words.name()?, words.said()?)))? {
+            (self.eat_one_of(&["analyze", "analyse"]).is_some(), self.eat_words("verbose"));
+        if !self.is_keyword_at(1, "select") && self.eat_token(&Token::LParen) {
+            for (name, value) in self.parse_list_to_paren(|words| {
+                Ok((words.parse_name()?, words.parse_option_value()?))
+            })? {
                 let is_on = value.as_deref().and_then(parse_bool).unwrap_or(true);
                 match name.as_str() {
                     "analyze" => analyze = is_on,
@@ -336,70 +350,71 @@ impl CommandParser<'_> {
                 }
             }
         }
-        self.query_for(QueryPurpose::Explain { verbose, analyze })
+        self.parse_query_for(QueryPurpose::Explain { verbose, analyze })
     }
 
-    fn copy(&mut self) -> Result<SessionCommand> {
-        let query = if self.mark(&Token::LParen) {
-            let query = self.query()?;
+    fn parse_copy(&mut self) -> Result<SessionCommand> {
+        let query = if self.eat_token(&Token::LParen) {
+            let query = self.parse_query()?;
             self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
             query
         } else {
-            let mut table = vec![quote_ident(&self.name()?)];
-            while self.mark(&Token::Period) {
-                table.push(quote_ident(&self.name()?));
+            let mut table = vec![quote_ident(&self.parse_name()?)];
+            while self.eat_token(&Token::Period) {
+                table.push(quote_ident(&self.parse_name()?));
             }
-            let columns = if self.mark(&Token::LParen) {
-                self.enclosed(|words| Ok(quote_ident(&words.name()?)))?.join(", ")
+            let columns = if self.eat_token(&Token::LParen) {
+                self.parse_list_to_paren(|words| Ok(quote_ident(&words.parse_name()?)))?.join(", ")
             } else {
                 "*".to_owned()
             };
             let text = format!("SELECT {columns} FROM {}", table.join("."));
-            super::limits::check(&text)?;
+            super::limits::check_query_size(&text)?;
             Box::new(tokens::parse_query(&text)?)
         };
-        if !self.take("to stdout") {
+        if !self.eat_words("to stdout") {
             return Err(read_only_error());
         }
-        self.take("with");
+        self.eat_words("with");
         self.1 = Some(query);
-        Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::read(self)?)))
+        Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::parse(self)?)))
     }
 
-    fn declare(&mut self) -> Result<SessionCommand> {
-        let (name, mut is_binary) = (self.name()?, false);
+    fn parse_declare(&mut self) -> Result<SessionCommand> {
+        let (name, mut is_binary) = (self.parse_name()?, false);
         while let Some(option) =
-            self.one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
+            self.eat_one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
         {
             is_binary |= option == "binary";
         }
-        self.expect("cursor")?;
-        let is_held = self.one_of(&["with hold", "without hold"]) == Some("with hold");
-        self.expect("for")?;
-        self.query_for(QueryPurpose::Declare { name, is_held, is_binary })
+        self.expect_words("cursor")?;
+        let is_held = self.eat_one_of(&["with hold", "without hold"]) == Some("with hold");
+        self.expect_words("for")?;
+        self.parse_query_for(QueryPurpose::Declare { name, is_held, is_binary })
     }
 
-    fn fetch(&mut self, is_move: bool) -> Result<SessionCommand> {
-        let goes_back =
-            self.one_of(&["prior", "first", "last", "absolute", "relative", "backward"]).is_some();
-        self.one_of(&["next", "forward"]);
+    fn parse_fetch(&mut self, is_move: bool) -> Result<SessionCommand> {
+        let goes_back = self
+            .eat_one_of(&["prior", "first", "last", "absolute", "relative", "backward"])
+            .is_some();
+        self.eat_one_of(&["next", "forward"]);
         let count = match self.0.peek_token_ref().token {
             Token::Number(..) | Token::Minus | Token::Plus => {
-                Some(self.value()?.parse().unwrap_or(0))
+                Some(self.parse_value()?.parse().unwrap_or(0))
             }
-            _ => (!self.take("all")).then_some(1),
+            _ => (!self.eat_words("all")).then_some(1),
         };
         if goes_back || count == Some(0) {
             return Err(unsupported(
                 "cursor movement other than forward; write FETCH 100 or MOVE 100",
             ));
         }
-        self.one_of(&["from", "in"]);
-        Ok(SessionCommand::Fetch { cursor: self.name()?, count, is_move })
+        self.eat_one_of(&["from", "in"]);
+        Ok(SessionCommand::Fetch { cursor: self.parse_name()?, count, is_move })
     }
 
     /// Parses the name of a setting and folds it to lower case.
-    fn setting(&mut self) -> Result<String> {
+    fn parse_setting_name(&mut self) -> Result<String> {
         let spelled = [
             "time zone",
             "transaction isolation level",
@@ -407,7 +422,7 @@ impl CommandParser<'_> {
             "names",
             "schema",
         ];
-        if let Some(words) = self.one_of(&spelled) {
+        if let Some(words) = self.eat_one_of(&spelled) {
             let names = [
                 "timezone",
                 "transaction_isolation",
@@ -422,60 +437,66 @@ impl CommandParser<'_> {
                 .map_or(words, |(_, name)| name)
                 .to_owned());
         }
-        let mut name = self.name()?;
-        while self.mark(&Token::Period) {
-            name = format!("{name}.{}", self.name()?);
+        let mut name = self.parse_name()?;
+        while self.eat_token(&Token::Period) {
+            name = format!("{name}.{}", self.parse_name()?);
         }
         Ok(name.to_lowercase())
     }
 
-    fn show(&mut self) -> Result<SessionCommand> {
-        let text = match self.setting()?.as_str() {
+    fn parse_show(&mut self) -> Result<SessionCommand> {
+        let text = match self.parse_setting_name()?.as_str() {
             "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
-            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), quote_ident(settings::spelled(name))),
+            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), quote_ident(settings::canonical_name(name))),
         };
         self.1 = Some(Box::new(tokens::parse_query(&text)?));
         Ok(SessionCommand::Query(QueryPurpose::Show))
     }
 
-    fn set(&mut self) -> Result<Vec<SettingChange>> {
-        if self.take("session characteristics as transaction") {
-            return self.modes("default_", false);
+    fn parse_set(&mut self) -> Result<Vec<SettingChange>> {
+        if self.eat_words("session characteristics as transaction") {
+            return self.parse_transaction_modes("default_", false);
         }
-        let is_local =
-            !self.is(1, "authorization") && self.one_of(&["local", "session"]) == Some("local");
-        if self.take("transaction") {
-            return self.modes("", true);
+        let is_local = !self.is_keyword_at(1, "authorization")
+            && self.eat_one_of(&["local", "session"]) == Some("local");
+        if self.eat_words("transaction") {
+            return self.parse_transaction_modes("", true);
         }
-        let name = self.setting()?;
-        let _is_said = self.take("to") || self.mark(&Token::Eq);
-        let value = match self.take("default") || name == "timezone" && self.take("local") {
+        let name = self.parse_setting_name()?;
+        let _is_said = self.eat_words("to") || self.eat_token(&Token::Eq);
+        let value = match self.eat_words("default") || name == "timezone" && self.eat_words("local")
+        {
             true => None,
             false if name == "search_path" => {
-                Some(self.list(|words| Ok(quote_ident(&words.value()?)))?.join(", "))
+                Some(self.parse_list(|words| Ok(quote_ident(&words.parse_value()?)))?.join(", "))
             }
-            false => Some(self.list(Self::value)?.join(", ")),
+            false => Some(self.parse_list(Self::parse_value)?.join(", ")),
         };
         Ok(vec![SettingChange { name, value, is_local }])
     }
 
     /// Parses transaction modes. Every transaction is read-only, whichever mode it requests.
-    fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<SettingChange>> {
+    fn parse_transaction_modes(
+        &mut self,
+        prefix: &str,
+        is_local: bool,
+    ) -> Result<Vec<SettingChange>> {
         let mut changes = Vec::new();
         while !self.is_at_end() {
-            if self.take("isolation level") {
-                let level = self.one_of(&settings::LEVELS).ok_or_else(|| self.unexpected())?;
+            if self.eat_words("isolation level") {
+                let level =
+                    self.eat_one_of(&settings::LEVELS).ok_or_else(|| self.unexpected_token())?;
                 changes.push(SettingChange {
                     name: format!("{prefix}transaction_isolation"),
                     value: Some(level.to_owned()),
                     is_local,
                 });
             } else if self
-                .one_of(&["read only", "read write", "deferrable", "not deferrable"])
+                .eat_one_of(&["read only", "read write", "deferrable", "not deferrable"])
                 .is_none()
-                && !self.mark(&Token::Comma)
+                && !self.eat_token(&Token::Comma)
             {
-                return Err(self.unexpected());
+                return Err(self.unexpected_token());
             }
         }
         Ok(changes)

@@ -44,38 +44,40 @@ pub(super) struct CopyOutOptions {
 
 impl CopyOutOptions {
     /// Parses the options, in either the parenthesized or the legacy syntax.
-    pub(super) fn read(words: &mut CommandParser<'_>) -> Result<Self> {
+    pub(super) fn parse(words: &mut CommandParser<'_>) -> Result<Self> {
         let mut style = Self::default();
-        if words.mark(&Token::LParen) {
-            words.enclosed(|words| match words.name()?.as_str() {
-                "force_quote" => style.force(words),
-                name => style.take(name, words.said()?.as_deref()),
+        if words.eat_token(&Token::LParen) {
+            words.parse_list_to_paren(|words| match words.parse_name()?.as_str() {
+                "force_quote" => style.parse_force_quote(words),
+                name => style.set_option(name, words.parse_option_value()?.as_deref()),
             })?;
         }
-        while let Ok(name) = words.name() {
+        while let Ok(name) = words.parse_name() {
             match name.as_str() {
-                "csv" | "binary" => style.take("format", Some(&name))?,
+                "csv" | "binary" => style.set_option("format", Some(&name))?,
                 "header" => style.header = true,
-                "force" if words.take("quote") => style.force(words)?,
+                "force" if words.eat_words("quote") => style.parse_force_quote(words)?,
                 _ => {
-                    words.take("as");
-                    style.take(&name, Some(&words.value()?))?;
+                    words.eat_words("as");
+                    style.set_option(&name, Some(&words.parse_value()?))?;
                 }
             }
         }
-        style.checked()
+        style.validate()
     }
 
-    fn force(&mut self, words: &mut CommandParser<'_>) -> Result<()> {
-        self.forced = Some(match words.mark(&Token::Mul) {
+    fn parse_force_quote(&mut self, words: &mut CommandParser<'_>) -> Result<()> {
+        self.forced = Some(match words.eat_token(&Token::Mul) {
             true => Vec::new(),
-            false if words.mark(&Token::LParen) => words.enclosed(CommandParser::name)?,
-            false => words.list(CommandParser::name)?,
+            false if words.eat_token(&Token::LParen) => {
+                words.parse_list_to_paren(CommandParser::parse_name)?
+            }
+            false => words.parse_list(CommandParser::parse_name)?,
         });
         Ok(())
     }
 
-    fn take(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+    fn set_option(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let letter = || match value.map(str::as_bytes) {
             Some([letter]) => Ok(Some(char::from(*letter))),
             _ => Err(unsupported(format!("a COPY {name} that is not a single one-byte character"))),
@@ -112,8 +114,9 @@ impl CopyOutOptions {
     }
 
     /// Refuses options whose output could not be read back.
-    fn checked(self) -> Result<Self> {
-        let ((delimiter, null), is_csv) = (self.marks(), self.format == CopyOutFormat::Csv);
+    fn validate(self) -> Result<Self> {
+        let ((delimiter, null), is_csv) =
+            (self.delimiter_and_null(), self.format == CopyOutFormat::Csv);
         if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
             return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
         }
@@ -126,7 +129,7 @@ impl CopyOutOptions {
             || delimiter.is_ascii_digit()
             || "\\.".contains(delimiter);
         let is_taken = if is_csv {
-            delimiter == self.quote() || null.contains(self.quote())
+            delimiter == self.quote_char() || null.contains(self.quote_char())
         } else {
             is_escape
         };
@@ -140,56 +143,56 @@ impl CopyOutOptions {
     }
 
     /// Returns the delimiter and the NULL string.
-    fn marks(&self) -> (char, &str) {
+    fn delimiter_and_null(&self) -> (char, &str) {
         let (delimiter, null) =
             if self.format == CopyOutFormat::Csv { (',', "") } else { ('\t', "\\N") };
         (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
     }
 
-    fn quote(&self) -> char {
+    fn quote_char(&self) -> char {
         self.quote.unwrap_or('"')
     }
 
     /// Formats one line. `None` is NULL. `forced` marks the columns that are always quoted.
-    fn line(&self, values: &[Option<String>], forced: &[bool]) -> String {
-        let ((delimiter, null), mut line) = (self.marks(), String::new());
+    fn format_line(&self, values: &[Option<String>], forced: &[bool]) -> String {
+        let ((delimiter, null), mut line) = (self.delimiter_and_null(), String::new());
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(delimiter));
             match value {
                 None => line.push_str(null),
                 // `\.` alone on a line would mark the end of the data.
                 Some(value) if self.format == CopyOutFormat::Csv => {
-                    self.quoted(
+                    self.write_csv_field(
                         value,
                         forced.get(at) == Some(&true) || value == "\\." && values.len() == 1,
                         &mut line,
                     );
                 }
-                Some(value) => escaped(value, delimiter, &mut line),
+                Some(value) => write_escaped_field(value, delimiter, &mut line),
             }
         }
         line + "\n"
     }
 
-    fn quoted(&self, value: &str, is_forced: bool, line: &mut String) {
-        let (delimiter, null) = self.marks();
-        let special = |c| c == delimiter || c == self.quote() || c == '\n' || c == '\r';
+    fn write_csv_field(&self, value: &str, is_forced: bool, line: &mut String) {
+        let (delimiter, null) = self.delimiter_and_null();
+        let special = |c| c == delimiter || c == self.quote_char() || c == '\n' || c == '\r';
         if !is_forced && value != null && !value.contains(special) {
             return line.push_str(value);
         }
-        let escape = self.escape.unwrap_or(self.quote());
-        line.push(self.quote());
+        let escape = self.escape.unwrap_or(self.quote_char());
+        line.push(self.quote_char());
         for letter in value.chars() {
-            if letter == self.quote() || letter == escape {
+            if letter == self.quote_char() || letter == escape {
                 line.push(escape);
             }
             line.push(letter);
         }
-        line.push(self.quote());
+        line.push(self.quote_char());
     }
 }
 
-fn escaped(value: &str, delimiter: char, line: &mut String) {
+fn write_escaped_field(value: &str, delimiter: char, line: &mut String) {
     for letter in value.chars() {
         match letter {
             '\\' => line.push_str("\\\\"),
@@ -210,7 +213,7 @@ fn escaped(value: &str, delimiter: char, line: &mut String) {
 }
 
 /// Sends all rows and returns their number.
-pub(super) async fn send(
+pub(super) async fn send_rows(
     rows: &mut ResultRows,
     style: &CopyOutOptions,
     zone: PgTimeZone,
@@ -236,27 +239,28 @@ pub(super) async fn send(
         names.len() as i16,
         vec![is_binary.into(); names.len()],
     );
-    caller.link().say(&PgWireBackendMessage::CopyOutResponse(begin));
+    caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyOutResponse(begin));
     if style.header {
-        caller.link().say_bytes(DATA, style.line(&names, &[]).as_bytes());
+        caller.stream_after_report().queue_raw(DATA, style.format_line(&names, &[]).as_bytes());
     }
     // Drivers expect the binary header in the same message as the first row.
     let (mut count, mut body, binary) =
         (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), FormatCodes(vec![1]));
-    while let Some(row) = rows.next(zone, caller).await? {
+    while let Some(row) = rows.next_row(zone, caller).await? {
         match is_binary {
-            true => rows.write(row, &binary, &mut body)?,
-            false => body.extend_from_slice(style.line(&rows.texts(row)?, &forced).as_bytes()),
+            true => rows.write_data_row(row, &binary, &mut body)?,
+            false => body
+                .extend_from_slice(style.format_line(&rows.row_as_text(row)?, &forced).as_bytes()),
         }
-        caller.link().say_bytes(DATA, &body);
-        caller.link().drain().await?;
+        caller.stream_after_report().queue_raw(DATA, &body);
+        caller.stream_after_report().flush_if_full().await?;
         body.clear();
         count += 1;
     }
     if is_binary {
-        caller.link().say_bytes(DATA, &[&body, BINARY.1].concat());
+        caller.stream_after_report().queue_raw(DATA, &[&body, BINARY.1].concat());
     }
-    caller.link().say(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyDone(CopyDone::new()));
     Ok(count)
 }
 
@@ -265,13 +269,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_as_postgresql_writes_them() {
+    fn copy_text_and_csv_lines_match_postgresql() {
         let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
-        let line =
-            |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
+        let line = |style: CopyOutOptions| {
+            style.format_line(&values.map(|value| value.map(str::to_owned)), &[])
+        };
         assert_eq!(line(CopyOutOptions::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
         let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..CopyOutOptions::default() };
-        assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
+        assert_eq!(csv.format_line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
         assert_eq!(line(csv.clone()), "\"a,b\",,\"\",\"\"\"x\"\"\n\",t\tab\\,\\.\n");
         let other = CopyOutOptions { delimiter: Some(';'), null: Some("NULL".into()), ..csv };
         assert_eq!(line(other), "a,b;NULL;;\"\"\"x\"\"\n\";t\tab\\;\\.\n");

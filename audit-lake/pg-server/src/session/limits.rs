@@ -35,21 +35,21 @@ const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub(super) fn check_length(text: &str) -> Result<()> {
     match text.len() {
         ..=TEXT_BYTES_MAX => Ok(()),
-        length => Err(too_large(format!(
+        length => Err(too_large_error(format!(
             "the query has {length} bytes, but the maximum is {TEXT_BYTES_MAX}; split it into smaller statements"
         ))),
     }
 }
 
 /// Refuses a query string that is too large to plan.
-pub(super) fn check(text: &str) -> Result<()> {
+pub(super) fn check_query_size(text: &str) -> Result<()> {
     check_length(text)?;
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
     // Leave it to the parser to report invalid SQL.
     let tokens = tokens.unwrap_or_default();
-    let expanded = expanded(&tokens);
+    let expanded = expanded_token_count(&tokens);
     if expanded > EXPANDED_TOKENS_MAX {
-        return Err(too_large(format!(
+        return Err(too_large_error(format!(
             "the query has {expanded} tokens after its WITH queries are expanded, but the maximum is {EXPANDED_TOKENS_MAX}; use each name less often"
         )));
     }
@@ -64,13 +64,13 @@ pub(super) fn check(text: &str) -> Result<()> {
     // Each set operation deepens the tree, even if commas come between them.
     let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
     if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
-        return Err(too_large(format!(
+        return Err(too_large_error(format!(
             "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
         )));
     }
-    let run = longest_run(&tokens);
+    let run = longest_token_run(&tokens);
     if run > RUN_TOKENS_MAX {
-        return Err(too_large(format!(
+        return Err(too_large_error(format!(
             "an expression has {run} consecutive tokens, but the maximum is {RUN_TOKENS_MAX}; write a list, as in `x IN (1, 2)`, \
              instead of many OR"
         )));
@@ -80,10 +80,10 @@ pub(super) fn check(text: &str) -> Result<()> {
 
 /// Refuses oversized parameter values, and returns their total size in bytes. Each value is
 /// recorded, and is repeated for each row.
-pub(super) fn check_values(values: &[Option<Bytes>]) -> Result<usize> {
+pub(super) fn check_parameter_sizes(values: &[Option<Bytes>]) -> Result<usize> {
     let bytes = values.iter().flatten().map(Bytes::len).sum();
     if bytes > TEXT_BYTES_MAX {
-        return Err(too_large(format!(
+        return Err(too_large_error(format!(
             "the parameter values have {bytes} bytes, but the maximum is {TEXT_BYTES_MAX}; split them across several statements"
         )));
     }
@@ -92,17 +92,17 @@ pub(super) fn check_values(values: &[Option<Bytes>]) -> Result<usize> {
 
 /// Refuses another prepared statement or cursor if the session's would exceed their limits. `sizes`
 /// are in bytes.
-pub(super) fn check_kept(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
+pub(super) fn check_retained_limits(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
     let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
     if count > KEPT_MAX || bytes > KEPT_BYTES_MAX {
-        return Err(too_large(format!(
+        return Err(too_large_error(format!(
             "a session may keep at most {KEPT_MAX} {what}, with {KEPT_BYTES_MAX} bytes in total; close some"
         )));
     }
     Ok(())
 }
 
-fn too_large(text: String) -> DataFusionError {
+fn too_large_error(text: String) -> DataFusionError {
     pg_error(TOO_LARGE, text)
 }
 
@@ -126,7 +126,7 @@ impl NestingLevel {
 }
 
 /// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
-fn longest_run(tokens: &[Token]) -> usize {
+fn longest_token_run(tokens: &[Token]) -> usize {
     let (mut outer, mut level) = (Vec::new(), NestingLevel::default());
     for token in tokens {
         match token {
@@ -153,12 +153,12 @@ struct QueryTokenCount<'t> {
     /// The query's name in `WITH`.
     name: Option<&'t str>,
     /// The last word that could name a following `WITH` query.
-    named: Option<&'t str>,
+    candidate_name: Option<&'t str>,
     tokens: u64,
 }
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
-fn expanded(tokens: &[Token]) -> u64 {
+fn expanded_token_count(tokens: &[Token]) -> u64 {
     let (mut outer, mut query) = (Vec::new(), QueryTokenCount::default());
     let mut known: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
@@ -166,7 +166,7 @@ fn expanded(tokens: &[Token]) -> u64 {
         let mut is_as = false;
         match token {
             Token::LParen => {
-                let name = query.named.filter(|_| after_as);
+                let name = query.candidate_name.filter(|_| after_as);
                 outer.push(std::mem::replace(
                     &mut query,
                     QueryTokenCount { name, ..QueryTokenCount::default() },
@@ -185,7 +185,7 @@ fn expanded(tokens: &[Token]) -> u64 {
                 // `name AS NOT MATERIALIZED (`
                 is_as = is("as") || after_as && (is("not") || is("materialized"));
                 if !is_as {
-                    query.named = Some(&word.value);
+                    query.candidate_name = Some(&word.value);
                 }
                 let size = known.get(&word.value.to_lowercase()).copied().unwrap_or_default();
                 query.tokens = query.tokens.saturating_add(size.max(1));
@@ -201,23 +201,25 @@ fn expanded(tokens: &[Token]) -> u64 {
 mod tests {
     use super::*;
 
-    fn run(text: &str) -> usize {
-        longest_run(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
+    fn longest_run_in(text: &str) -> usize {
+        longest_token_run(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
     }
 
     #[test]
-    fn a_run_is_what_makes_a_tree_deep() {
-        assert_eq!(run("1 + 2, 3"), 3);
-        assert_eq!(run("f(1, 2, 3 - 4) + (5 * 6 * 7)"), 9);
-        assert_eq!(run("a IN (1, 2, 3, 4, 5, 6, 7, 8, 9)"), 4);
-        assert_eq!(run("SELECT 1; SELECT 2"), 2);
-        assert_eq!(run(") ) 1"), 3);
+    fn longest_token_run_spans_parentheses_and_ends_at_separators() {
+        assert_eq!(longest_run_in("1 + 2, 3"), 3);
+        assert_eq!(longest_run_in("f(1, 2, 3 - 4) + (5 * 6 * 7)"), 9);
+        assert_eq!(longest_run_in("a IN (1, 2, 3, 4, 5, 6, 7, 8, 9)"), 4);
+        assert_eq!(longest_run_in("SELECT 1; SELECT 2"), 2);
+        assert_eq!(longest_run_in(") ) 1"), 3);
     }
 
     #[test]
-    fn queries_of_with_count_wherever_they_are_used() {
+    fn cte_size_is_counted_at_every_reference() {
         let size = |text: &str| {
-            expanded(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
+            expanded_token_count(
+                &Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"),
+            )
         };
         assert_eq!(size("SELECT 1 FROM t"), 4);
         assert_eq!(size("WITH a(x) AS MATERIALIZED (SELECT 1, 2, 3) SELECT 1 FROM a, A"), 27);
@@ -231,14 +233,14 @@ mod tests {
                 (1..count).map(next).collect::<String>()
             )
         };
-        assert!(check(&steps(40, "? l JOIN ? r USING (x)")).is_err());
-        assert!(check(&steps(12, "? l JOIN ? r USING (x)")).is_ok());
-        assert!(check(&steps(100, "?")).is_ok());
+        assert!(check_query_size(&steps(40, "? l JOIN ? r USING (x)")).is_err());
+        assert!(check_query_size(&steps(12, "? l JOIN ? r USING (x)")).is_ok());
+        assert!(check_query_size(&steps(100, "?")).is_ok());
     }
 
     #[test]
     fn large_statements_are_refused_and_ordinary_ones_are_not() {
-        let refused = |text: &str| check(text).is_err();
+        let refused = |text: &str| check_query_size(text).is_err();
         assert!(refused(&format!("SELECT 1{}", "+1".repeat(2_999))));
         assert!(refused(&format!("SELECT '{}'", "x".repeat(TEXT_BYTES_MAX))));
         // What tools generate: a thousand alternatives, and a list of many keys.

@@ -22,98 +22,99 @@ const HEAD_BYTES: usize = 5;
 
 pub(super) struct MessageStream {
     stream: UnixStream,
-    pub(super) heard: BytesMut,
+    pub(super) received: BytesMut,
     /// Pending output. Only whole messages are added.
     unsent: BytesMut,
     /// The memory reservation for a long message in `unsent`, held until it is sent.
-    pub(super) long: Option<TransitPermit>,
+    pub(super) permit: Option<TransitPermit>,
 }
 
 impl MessageStream {
     pub(super) fn new(stream: UnixStream) -> Self {
-        Self { stream, heard: BytesMut::new(), unsent: BytesMut::new(), long: None }
+        Self { stream, received: BytesMut::new(), unsent: BytesMut::new(), permit: None }
     }
 
     /// Flushes pending output and then waits for more input. Returns false at end of stream.
-    pub(super) async fn hear(&mut self) -> io::Result<bool> {
+    pub(super) async fn flush_and_read(&mut self) -> io::Result<bool> {
         self.flush().await?;
-        self.rest();
-        self.heard.reserve(BUFFER_BYTES / 4);
-        Ok(self.stream.read_buf(&mut self.heard).await? > 0)
+        self.free_empty_buffers();
+        self.received.reserve(BUFFER_BYTES / 4);
+        Ok(self.stream.read_buf(&mut self.received).await? > 0)
     }
 
     /// Frees the buffers that are empty, so that they do not keep the capacity of their longest
     /// message.
-    pub(super) fn rest(&mut self) {
-        for buffer in [&mut self.heard, &mut self.unsent].into_iter().filter(|it| it.is_empty()) {
+    pub(super) fn free_empty_buffers(&mut self) {
+        for buffer in [&mut self.received, &mut self.unsent].into_iter().filter(|it| it.is_empty())
+        {
             *buffer = BytesMut::new();
         }
     }
 
-    async fn hear_more(&mut self) -> io::Result<()> {
-        if self.hear().await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    async fn read_more(&mut self) -> io::Result<()> {
+        if self.flush_and_read().await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
     /// Returns the type and the length in bytes of the next message, without consuming it.
-    pub(super) async fn head(&mut self) -> io::Result<(u8, usize)> {
+    pub(super) async fn peek_header(&mut self) -> io::Result<(u8, usize)> {
         loop {
-            match self.heard.first_chunk::<HEAD_BYTES>() {
+            match self.received.first_chunk::<HEAD_BYTES>() {
                 Some(&[kind, ref length @ ..]) => {
                     return Ok((kind, (1 + u32::from_be_bytes(*length) as usize).max(HEAD_BYTES)));
                 }
-                None => self.hear_more().await?,
+                None => self.read_more().await?,
             }
         }
     }
 
     /// Reads the next message, including its header.
-    pub(super) async fn message(&mut self) -> io::Result<BytesMut> {
-        let (_, bytes) = self.head().await?;
-        while self.heard.len() < bytes {
-            self.heard.reserve(bytes - self.heard.len() + BUFFER_BYTES);
-            self.hear_more().await?;
+    pub(super) async fn read_raw_message(&mut self) -> io::Result<BytesMut> {
+        let (_, bytes) = self.peek_header().await?;
+        while self.received.len() < bytes {
+            self.received.reserve(bytes - self.received.len() + BUFFER_BYTES);
+            self.read_more().await?;
         }
-        let message = self.heard.split_to(bytes);
+        let message = self.received.split_to(bytes);
         if bytes > LONG_BYTES {
             // Copy the remaining bytes, which would otherwise keep the long message's allocation
             // alive.
-            self.heard = BytesMut::from(&self.heard[..]);
+            self.received = BytesMut::from(&self.received[..]);
         }
         Ok(message)
     }
 
     /// Discards the next message and returns the first byte of its body. Not cancel-safe: do not
     /// read again after dropping this future.
-    pub(super) async fn skip(&mut self) -> io::Result<Option<u8>> {
-        let (_, mut left) = self.head().await?;
-        while self.heard.len() < left.min(HEAD_BYTES + 1) {
-            self.hear_more().await?;
+    pub(super) async fn skip_message(&mut self) -> io::Result<Option<u8>> {
+        let (_, mut left) = self.peek_header().await?;
+        while self.received.len() < left.min(HEAD_BYTES + 1) {
+            self.read_more().await?;
         }
-        let first = (left > HEAD_BYTES).then(|| self.heard[HEAD_BYTES]);
-        while left > self.heard.len() {
-            left -= std::mem::take(&mut self.heard).len();
-            self.hear_more().await?;
+        let first = (left > HEAD_BYTES).then(|| self.received[HEAD_BYTES]);
+        while left > self.received.len() {
+            left -= std::mem::take(&mut self.received).len();
+            self.read_more().await?;
         }
-        self.heard.advance(left);
+        self.received.advance(left);
         Ok(first)
     }
 
     /// Reads the next message and returns its type and body.
-    pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
-        let mut message = self.message().await?;
+    pub(super) async fn next_message(&mut self) -> io::Result<(u8, Bytes)> {
+        let mut message = self.read_raw_message().await?;
         let kind = message[0];
         message.advance(HEAD_BYTES);
         Ok((kind, message.freeze()))
     }
 
-    pub(super) fn say(&mut self, message: &PgWireBackendMessage) {
+    pub(super) fn queue_message(&mut self, message: &PgWireBackendMessage) {
         if let Err(error) = message.encode(&mut self.unsent) {
             tracing::error!(%error, "a message for an auditor could not be written");
         }
     }
 
     /// Queues a message from its type and raw body, for messages that pgwire cannot build in place.
-    pub(super) fn say_bytes(&mut self, kind: u8, body: &[u8]) {
+    pub(super) fn queue_raw(&mut self, kind: u8, body: &[u8]) {
         self.unsent.put_u8(kind);
         self.unsent.put_u32((body.len() + size_of::<u32>()) as u32);
         self.unsent.put_slice(body);
@@ -121,14 +122,14 @@ impl MessageStream {
 
     /// Flushes the output if the buffer is full, so that memory use does not grow with the size of
     /// a result.
-    pub(super) async fn drain(&mut self) -> io::Result<()> {
+    pub(super) async fn flush_if_full(&mut self) -> io::Result<()> {
         if self.unsent.len() >= BUFFER_BYTES { self.flush().await } else { Ok(()) }
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         self.stream.write_all_buf(&mut self.unsent).await?;
-        if self.long.take().is_some() {
-            self.rest();
+        if self.permit.take().is_some() {
+            self.free_empty_buffers();
         }
         Ok(())
     }

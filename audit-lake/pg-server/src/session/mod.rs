@@ -63,19 +63,19 @@ const KEY_BYTES: (usize, usize) = (4, 32);
 /// Serves sessions that share their runners.
 #[derive(Debug, Clone)]
 pub(crate) struct SqlSessions {
-    venue: RunnerLocation,
-    people: Arc<QuotaRegistry>,
+    runners: RunnerLocation,
+    quotas: Arc<QuotaRegistry>,
     running: Arc<ConnectionManager>,
     /// The number to assign to the next session.
-    number: Arc<AtomicI32>,
+    next_number: Arc<AtomicI32>,
 }
 
 /// The state of one SQL session.
 struct Session {
     client: ClientConnection,
     auditor: AuditorHeader,
-    who: SessionIdentity,
-    asker: QueryDispatcher,
+    identity: SessionIdentity,
+    dispatcher: QueryDispatcher,
     cancel: Arc<ConnectionHandle>,
     settings: SessionSettings,
     /// The setting values last reported to the client.
@@ -89,42 +89,49 @@ struct Session {
 impl SqlSessions {
     pub(crate) fn new(venue: RunnerLocation) -> Self {
         let (people, running) = Default::default();
-        Self { venue, people, running, number: Arc::new(AtomicI32::new(1)) }
+        Self { runners: venue, quotas: people, running, next_number: Arc::new(AtomicI32::new(1)) }
     }
 
     /// Serves one connection until it ends. It carries either a session or a cancel request.
     pub(crate) async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
         let auditor = AuditorHeader::read(&mut stream).await?;
-        if auditor.is_nobody() {
-            return self.cancel(stream).await;
+        if auditor.is_anonymous() {
+            return self.handle_cancel_request(stream).await;
         }
         // Cancel any running work when the client disconnects.
-        let (same, gone) = (DisconnectDetector::of(&stream)?, CancellationToken::new());
+        let (same, gone) = (DisconnectDetector::from_socket(&stream)?, CancellationToken::new());
         let tell = gone.clone().drop_guard();
         let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
             let _tell = tell;
-            same.closed().await
+            same.wait_closed().await
         }));
-        self.session(MessageStream::new(stream), auditor, gone).await
+        self.run_session(MessageStream::new(stream), auditor, gone).await
     }
 
-    async fn session(
+    async fn run_session(
         &self,
         link: MessageStream,
         auditor: AuditorHeader,
         gone: CancellationToken,
     ) -> io::Result<()> {
-        let (venue, turns) = (self.venue.clone(), self.people.of(&auditor.responsible));
+        let (venue, turns) = (self.runners.clone(), self.quotas.quota_for(&auditor.responsible));
         let (asking, ending) = Default::default();
-        let asker = QueryDispatcher { venue, turns, asking, ending, gone: gone.clone() };
-        let mut client = ClientConnection::new(link, QueryReporter::new(Arc::clone(&asker.asking)));
-        let Some(startup) = client.startup().await? else {
+        let asker = QueryDispatcher {
+            runners: venue,
+            quota: turns,
+            read_flag: asking,
+            ending,
+            disconnected: gone.clone(),
+        };
+        let mut client =
+            ClientConnection::new(link, QueryReporter::new(Arc::clone(&asker.read_flag)));
+        let Some(startup) = client.read_startup().await? else {
             return Ok(());
         };
         let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
-                client.refuse("FATAL", &PgError::from_datafusion(&error));
+                client.send_error("FATAL", &PgError::from_datafusion(&error));
                 return client.flush().await;
             }
         };
@@ -132,10 +139,11 @@ impl SqlSessions {
             vec![0; if startup.protocol_number_minor == 0 { KEY_BYTES.0 } else { KEY_BYTES.1 }];
         rand::fill(&mut key[..]);
         let (number, key) =
-            (self.number.fetch_add(1, Ordering::Relaxed), SecretKey::Bytes(key.into()));
+            (self.next_number.fetch_add(1, Ordering::Relaxed), SecretKey::Bytes(key.into()));
         let (cancel, _known) = self.running.register(number, key.clone());
-        client.say(&PgWireBackendMessage::Authentication(Authentication::Ok));
-        client.say(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
+        client.queue_message(&PgWireBackendMessage::Authentication(Authentication::Ok));
+        client
+            .queue_message(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
         let (user, scope) = (auditor.principal.clone(), auditor.scope.words());
@@ -144,8 +152,8 @@ impl SqlSessions {
         Session {
             client,
             auditor,
-            who,
-            asker,
+            identity: who,
+            dispatcher: asker,
             cancel,
             settings,
             reported,
@@ -159,7 +167,7 @@ impl SqlSessions {
 
     /// Cancels the statement that another session is running. The packet was validated where the
     /// connection was accepted.
-    async fn cancel(&self, mut stream: UnixStream) -> io::Result<()> {
+    async fn handle_cancel_request(&self, mut stream: UnixStream) -> io::Result<()> {
         let length = stream.read_u32().await? as usize;
         let mut packet = vec![0; length.saturating_sub(size_of::<u32>()).min(CANCEL_BYTES_MAX)];
         stream.read_exact(&mut packet).await?;

@@ -27,7 +27,7 @@ pub(super) struct ParsedCommand {
     pub(super) command: SessionCommand,
 }
 
-fn of(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>> {
+fn parse_commands(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>> {
     if pieces.is_empty() {
         return Ok(vec![ParsedCommand { text: text.to_owned(), command: SessionCommand::Empty }]);
     }
@@ -42,39 +42,39 @@ fn of(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>
     let read = |piece: StatementTokens<'_>| {
         Ok(ParsedCommand {
             text: piece.text.to_owned(),
-            command: SessionCommand::read(piece.tokens)?.0,
+            command: SessionCommand::parse(piece.tokens)?.0,
         })
     };
     pieces.into_iter().map(read).collect()
 }
 
-fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
-    limits::check(text).and_then(|()| tokens::split_statements(text))
+fn check_and_split(text: &str) -> Result<Vec<StatementTokens<'_>>> {
+    limits::check_query_size(text).and_then(|()| tokens::split_statements(text))
 }
 
 /// Parses a query string in the session process. Returns `None` if a runner must parse it.
-pub(super) fn plain(text: &str) -> Result<Option<Vec<ParsedCommand>>> {
+pub(super) fn parse_if_queryless(text: &str) -> Result<Option<Vec<ParsedCommand>>> {
     limits::check_length(text)?;
     if text.len() > SHORT_BYTES_MAX {
         return Ok(None);
     }
-    let pieces = pieces(text)?;
+    let pieces = check_and_split(text)?;
     pieces
         .iter()
-        .all(|piece| SessionCommand::is_plain(&piece.tokens))
-        .then(|| of(text, pieces))
+        .all(|piece| SessionCommand::is_queryless(&piece.tokens))
+        .then(|| parse_commands(text, pieces))
         .transpose()
 }
 
 /// Parses a query string in a runner. Returns one empty statement if it has none.
-pub(super) fn statements(text: &str) -> Result<Vec<ParsedCommand>> {
-    of(text, pieces(text)?)
+pub(super) fn parse_statements(text: &str) -> Result<Vec<ParsedCommand>> {
+    parse_commands(text, check_and_split(text)?)
 }
 
 /// Parses a single statement again in a runner, and returns it with its query.
-pub(super) fn query(text: &str) -> Result<Option<(SessionCommand, Box<Query>)>> {
+pub(super) fn reparse_query(text: &str) -> Result<Option<(SessionCommand, Box<Query>)>> {
     let Ok([piece]) = <[_; 1]>::try_from(tokens::split_statements(text)?) else { return Ok(None) };
-    let (command, query) = SessionCommand::read(piece.tokens)?;
+    let (command, query) = SessionCommand::parse(piece.tokens)?;
     Ok(query.map(|query| (command, query)))
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_reads_no_query() {
+    fn session_process_leaves_query_parsing_to_the_runner() {
         for text in [
             "",
             "BEGIN; SET x.y = 'select'; FETCH 5 FROM c",
@@ -91,7 +91,7 @@ mod tests {
             "ROLLBACK TO a",
             "CLOSE ALL",
         ] {
-            assert!(plain(text).expect(text).is_some(), "{text}");
+            assert!(parse_if_queryless(text).expect(text).is_some(), "{text}");
         }
         for text in [
             "SELECT 1",
@@ -102,15 +102,15 @@ mod tests {
             "COPY t TO STDOUT",
             "DECLARE c CURSOR FOR SELECT 1",
         ] {
-            assert!(plain(text).expect(text).is_none(), "{text}");
-            let last = statements(text).expect(text).pop().expect(text);
-            assert!(query(&last.text).expect(text).is_some(), "{text}");
+            assert!(parse_if_queryless(text).expect(text).is_none(), "{text}");
+            let last = parse_statements(text).expect(text).pop().expect(text);
+            assert!(reparse_query(&last.text).expect(text).is_some(), "{text}");
         }
     }
 
     #[test]
-    fn a_statement_is_the_same_when_it_is_read_again() {
-        let all = statements("SELECT 1;\n SELECT 1 x\u{a0}").expect("read");
+    fn split_statement_keeps_a_trailing_no_break_space() {
+        let all = parse_statements("SELECT 1;\n SELECT 1 x\u{a0}").expect("read");
         assert_eq!(all[1].text, "SELECT 1 x\u{a0}");
     }
 }

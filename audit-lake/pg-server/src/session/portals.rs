@@ -40,16 +40,23 @@ pub(super) struct PreparedStatement {
     /// The result columns, if the statement is a query that returns rows.
     pub(super) columns: Option<Vec<ResultColumn>>,
     /// The memory reservation, if the statement outlives its message.
-    pub(super) kept: Option<RetainedMemory>,
+    pub(super) reservation: Option<RetainedMemory>,
 }
 
 impl PreparedStatement {
     pub(super) fn new(ParsedCommand { text, command }: ParsedCommand) -> Self {
-        Self { text, command, parameters: Vec::new(), oids: Vec::new(), columns: None, kept: None }
+        Self {
+            text,
+            command,
+            parameters: Vec::new(),
+            oids: Vec::new(),
+            columns: None,
+            reservation: None,
+        }
     }
 
     /// Returns the approximate size in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let has_lists = matches!(
             self.command,
             SessionCommand::Query(QueryPurpose::Copy(_))
@@ -67,14 +74,14 @@ impl PreparedStatement {
 pub(super) struct Portal {
     statement: Arc<PreparedStatement>,
     /// The statement as it is reported for auditing.
-    asked: QueryReport,
+    report: QueryReport,
     pub(super) formats: FormatCodes,
     /// The result rows, if the statement is a query.
     rows: Option<RemoteQuery>,
     changes: Vec<SettingChange>,
-    life: PortalLifetime,
+    lifetime: PortalLifetime,
     /// The memory reservation, if the portal outlives its message.
-    kept: Option<RetainedMemory>,
+    reservation: Option<RetainedMemory>,
 }
 
 /// The lifetime of a portal.
@@ -90,27 +97,27 @@ enum PortalLifetime {
 
 impl Portal {
     /// Handles the end of the transaction. Returns true if the portal survives it.
-    pub(super) fn outlives(&mut self, commits: bool) -> bool {
-        if self.life == PortalLifetime::ToBeHeld && commits {
-            self.life = PortalLifetime::Held;
+    pub(super) fn survives_transaction_end(&mut self, commits: bool) -> bool {
+        if self.lifetime == PortalLifetime::ToBeHeld && commits {
+            self.lifetime = PortalLifetime::Held;
         }
-        self.life == PortalLifetime::Held
+        self.lifetime == PortalLifetime::Held
     }
 }
 
-pub(super) fn no_portal(name: &str) -> DataFusionError {
+pub(super) fn unknown_portal_error(name: &str) -> DataFusionError {
     pg_error(UNKNOWN_PORTAL, format!("cursor {} does not exist", quote_value(name)))
 }
 
 impl Session {
     /// Plans a statement. Returns `None` if it is not a query.
-    async fn plan(
+    async fn plan_statement(
         &mut self,
         statement: &PreparedStatement,
         (values, formats): (&[Option<Bytes>], &FormatCodes),
         sees: SnapshotChoice,
     ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
-        let bytes = limits::check_values(values)? + statement.text.len();
+        let bytes = limits::check_parameter_sizes(values)? + statement.text.len();
         if !matches!(statement.command, SessionCommand::Query(..)) {
             return Ok(None);
         }
@@ -124,22 +131,25 @@ impl Session {
             text: statement.text.clone(),
             scene: StatementContext {
                 zone: self.settings.zone(),
-                began: (self.transaction().began, now_micros()),
+                began: (self.ensure_transaction().started_at, now_micros()),
                 settings: self.settings.all(),
-                who: self.who.clone(),
+                who: self.identity.clone(),
             },
             parameters: statement.parameters.iter().enumerate().map(given).collect(),
             rows_at_once: rows_at_once(bytes),
             sees,
         };
-        RemoteQuery::plan(&self.asker, question).await.map(Some)
+        RemoteQuery::plan(&self.dispatcher, question).await.map(Some)
     }
 
     /// Infers the parameter types that the client left unspecified, and the result column types.
-    pub(super) async fn prepare(&mut self, statement: &mut PreparedStatement) -> Result<()> {
+    pub(super) async fn infer_statement_types(
+        &mut self,
+        statement: &mut PreparedStatement,
+    ) -> Result<()> {
         loop {
             let planned = self
-                .plan(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest)
+                .plan_statement(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest)
                 .await?;
             let planned = planned.map(|(_, outline)| outline);
             let found =
@@ -169,32 +179,33 @@ impl Session {
 
     /// Binds a statement. A query is planned again, with its parameter values as ordinary
     /// constants.
-    pub(super) async fn portal(
+    pub(super) async fn bind_portal(
         &mut self,
         statement: Arc<PreparedStatement>,
         values: Vec<Option<Bytes>>,
         of_values: &FormatCodes,
         formats: FormatCodes,
     ) -> Result<Portal> {
-        self.admit(&statement.command)?;
+        self.check_not_aborted(&statement.command)?;
         let zone = Some(self.settings.zone())
             .filter(|zone| *zone != PgTimeZone::UTC)
             .map_or("", |_| self.settings.get("TimeZone"));
         let asked = QueryReport::new(&statement.text, &values, zone);
         let mut portal = Portal {
             statement: Arc::clone(&statement),
-            asked,
+            report: asked,
             formats,
             rows: None,
             changes: Vec::new(),
-            life: PortalLifetime::Bound,
-            kept: None,
+            lifetime: PortalLifetime::Bound,
+            reservation: None,
         };
-        let sees = match self.settings.is_repeatable() {
-            true => SnapshotChoice::Pinned(self.transaction().snapshot.clone()),
+        let sees = match self.settings.is_repeatable_read() {
+            true => SnapshotChoice::Pinned(self.ensure_transaction().snapshot.clone()),
             false => SnapshotChoice::Newest,
         };
-        let Some((answer, planned)) = self.plan(&statement, (&values, of_values), sees).await?
+        let Some((answer, planned)) =
+            self.plan_statement(&statement, (&values, of_values), sees).await?
         else {
             return Ok(portal);
         };
@@ -215,60 +226,60 @@ impl Session {
             ));
         }
         if planned.moment.is_some() {
-            self.transaction().snapshot = planned.moment;
+            self.ensure_transaction().snapshot = planned.moment;
         }
-        portal.asked.reads(planned.settings, planned.following);
+        portal.report.set_plan_details(planned.settings, planned.following);
         (portal.rows, portal.changes) = (Some(answer), planned.changes);
         Ok(portal)
     }
 
     /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
     /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
-    pub(super) fn count(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
+    pub(super) fn charge_memory(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
         let free = if name.is_empty() { LONG_BYTES } else { 0 };
-        self.asker.turns.keep((name.len() + bytes).saturating_sub(free))
+        self.dispatcher.quota.reserve_retained((name.len() + bytes).saturating_sub(free))
     }
 
-    pub(super) fn keep(&mut self, name: String, mut portal: Portal) -> Result<()> {
+    pub(super) fn store_portal(&mut self, name: String, mut portal: Portal) -> Result<()> {
         if self.portals.contains_key(&name) {
             return Err(pg_error(
                 SqlState("42P03"),
                 format!("cursor {} already exists", quote_value(&name)),
             ));
         }
-        limits::check_kept(
+        limits::check_retained_limits(
             "cursors",
             self.portals
                 .iter()
-                .map(|(name, portal)| name.len() + portal.asked.bytes())
+                .map(|(name, portal)| name.len() + portal.report.size_bytes())
                 .chain([name.len()]),
         )?;
         // The portal keeps its statement alive, even if another statement takes over the name.
         let bytes = size_of::<Portal>()
-            + portal.statement.bytes()
-            + portal.asked.bytes()
+            + portal.statement.size_bytes()
+            + portal.report.size_bytes()
             + size_of_val(&portal.formats.0[..]);
-        portal.kept = Some(self.count(&name, bytes)?);
+        portal.reservation = Some(self.charge_memory(&name, bytes)?);
         self.portals.insert(name, portal);
         Ok(())
     }
 
     /// Returns the cursor that a `FETCH` command reads.
-    fn fetched(&self, command: &SessionCommand) -> Result<Option<&Portal>> {
+    fn cursor_for_fetch(&self, command: &SessionCommand) -> Result<Option<&Portal>> {
         let SessionCommand::Fetch { cursor, is_move: false, .. } = command else { return Ok(None) };
         self.portals
             .get(cursor)
             .filter(|portal| portal.rows.is_some())
             .map(Some)
-            .ok_or_else(|| no_portal(cursor))
+            .ok_or_else(|| unknown_portal_error(cursor))
     }
 
-    pub(super) fn fetched_columns(
+    pub(super) fn columns_for_fetch(
         &self,
         command: &SessionCommand,
     ) -> Result<Option<Vec<ResultColumn>>> {
         Ok(self
-            .fetched(command)?
+            .cursor_for_fetch(command)?
             .and_then(|cursor| cursor.rows.as_ref())
             .map(|rows| rows.columns.clone()))
     }
@@ -276,12 +287,15 @@ impl Session {
     /// Returns the formats of the cursor that a `FETCH` reads. In the simple query protocol, the
     /// cursor determines whether values are binary.
     pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<FormatCodes> {
-        self.fetched(&portal.statement.command).ok().flatten().map(|cursor| cursor.formats.clone())
+        self.cursor_for_fetch(&portal.statement.command)
+            .ok()
+            .flatten()
+            .map(|cursor| cursor.formats.clone())
     }
 
     /// Returns a portal's result columns, or `None` if it returns no rows.
-    pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<ResultColumn>>> {
-        match (&portal.statement.command, portal.life) {
+    pub(super) fn portal_columns(&self, portal: &Portal) -> Result<Option<Vec<ResultColumn>>> {
+        match (&portal.statement.command, portal.lifetime) {
             (
                 SessionCommand::Query(QueryPurpose::Copy(_) | QueryPurpose::Declare { .. }),
                 PortalLifetime::Bound,
@@ -289,18 +303,18 @@ impl Session {
             (SessionCommand::Query(..), _) => {
                 Ok(portal.rows.as_ref().map(|rows| rows.columns.clone()))
             }
-            (other, _) => self.fetched_columns(other),
+            (other, _) => self.columns_for_fetch(other),
         }
     }
 
     /// Sends up to `most` rows and returns their number.
-    async fn send(
+    async fn send_rows(
         &mut self,
         portal: &mut Portal,
         most: Option<u64>,
         shape: RowEncoding,
     ) -> Result<u64> {
-        self.client.questions.begin(portal.asked.clone());
+        self.client.reporter.begin_statement(portal.report.clone());
         std::mem::take(&mut portal.changes)
             .iter()
             .try_for_each(|change| self.settings.set(change))?;
@@ -311,11 +325,11 @@ impl Session {
     /// Executes a portal, returning at most `most` rows.
     pub(super) async fn execute(&mut self, portal: &mut Portal, most: Option<u64>) -> Result<()> {
         let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
-        self.admit(&statement.command)?;
+        self.check_not_aborted(&statement.command)?;
         let tag = match &statement.command {
             SessionCommand::Empty => {
                 return {
-                    self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new()));
+                    self.client.queue_message(&Said::EmptyQueryResponse(EmptyQueryResponse::new()));
                     Ok(())
                 };
             }
@@ -323,21 +337,22 @@ impl Session {
                 return Err(pg_error(SqlState("55000"), "this portal has run already"));
             }
             SessionCommand::Query(QueryPurpose::Copy(style)) => {
-                let count = self.send(portal, None, RowEncoding::Copy(style.clone())).await?;
+                let count = self.send_rows(portal, None, RowEncoding::Copy(style.clone())).await?;
                 portal.rows = None;
                 format!("COPY {count}")
             }
             SessionCommand::Query(QueryPurpose::Declare { name, is_held, is_binary })
-                if portal.life == PortalLifetime::Bound =>
+                if portal.lifetime == PortalLifetime::Bound =>
             {
-                self.declare(portal, name, *is_held, *is_binary)?;
+                self.declare_cursor(portal, name, *is_held, *is_binary)?;
                 "DECLARE CURSOR".to_owned()
             }
             SessionCommand::Query(purpose) => {
-                match (self.send(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
+                match (self.send_rows(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
                     (count, _) if Some(count) == most => {
                         return {
-                            self.client.say(&Said::PortalSuspended(PortalSuspended::new()));
+                            self.client
+                                .queue_message(&Said::PortalSuspended(PortalSuspended::new()));
                             Ok(())
                         };
                     }
@@ -351,77 +366,82 @@ impl Session {
                     .portals
                     .remove(name)
                     .filter(|cursor| cursor.rows.is_some())
-                    .ok_or_else(|| no_portal(name))?;
+                    .ok_or_else(|| unknown_portal_error(name))?;
                 let shape = if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
-                let count = self.send(&mut cursor, *count, shape).await?;
+                let count = self.send_rows(&mut cursor, *count, shape).await?;
                 self.portals.insert(name.clone(), cursor);
                 format!("{} {count}", if *is_move { "MOVE" } else { "FETCH" })
             }
-            other => self.change(other)?.to_owned(),
+            other => self.run_session_command(other)?.to_owned(),
         };
-        self.client.complete(&tag);
+        self.client.send_command_complete(&tag);
         Ok(())
     }
 
-    fn declare(
+    fn declare_cursor(
         &mut self,
         portal: &mut Portal,
         name: &str,
         is_held: bool,
         is_binary: bool,
     ) -> Result<()> {
-        if !is_held && !self.transaction().is_of_several {
-            self.transaction().needed_for("DECLARE CURSOR")?;
+        if !is_held && !self.ensure_transaction().is_multi_statement {
+            self.ensure_transaction().require_block("DECLARE CURSOR")?;
         }
         // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
-        self.client.questions.begin(portal.asked.clone());
-        self.client.questions.reads_the_lake();
+        self.client.reporter.begin_statement(portal.report.clone());
+        self.client.reporter.mark_lake_read();
         let (statement, asked, life) = (
             Arc::clone(&portal.statement),
-            portal.asked.clone(),
+            portal.report.clone(),
             if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor },
         );
         let (rows, changes) = (portal.rows.take(), std::mem::take(&mut portal.changes));
-        self.keep(
+        self.store_portal(
             name.to_owned(),
             Portal {
                 statement,
-                asked,
+                report: asked,
                 formats: FormatCodes(vec![is_binary.into()]),
                 rows,
                 changes,
-                life,
-                kept: None,
+                lifetime: life,
+                reservation: None,
             },
         )
     }
 
     /// Executes a command that changes only the session. Returns its command tag.
-    fn change<'c>(&mut self, command: &'c SessionCommand) -> Result<&'c str> {
+    fn run_session_command<'c>(&mut self, command: &'c SessionCommand) -> Result<&'c str> {
         match command {
             SessionCommand::Close(None) => self.portals.clear(),
             SessionCommand::Close(Some(name)) => {
-                drop(self.portals.remove(name).ok_or_else(|| no_portal(name))?)
+                drop(self.portals.remove(name).ok_or_else(|| unknown_portal_error(name))?)
             }
             SessionCommand::Set(changes, _) => {
                 changes.iter().try_for_each(|change| self.settings.set(change))?
             }
             SessionCommand::ResetAll => self.settings.reset(),
             SessionCommand::Begin(changes, _) => {
-                self.transaction().status = TransactionStatus::Transaction;
+                self.ensure_transaction().status = TransactionStatus::Transaction;
                 changes.iter().try_for_each(|change| self.settings.set(change))?;
             }
-            SessionCommand::End { commits, chains } => return self.end(*commits, *chains),
+            SessionCommand::End { commits, chains } => {
+                return self.commit_or_roll_back(*commits, *chains);
+            }
             SessionCommand::Savepoint(name) => {
-                let kept = self.asker.turns.keep(name.len() + self.settings.bytes())?;
+                let kept = self
+                    .dispatcher
+                    .quota
+                    .reserve_retained(name.len() + self.settings.size_bytes())?;
                 let settings = self.settings.clone();
-                self.transaction().save(name, (settings, kept))?;
+                self.ensure_transaction().add_savepoint(name, (settings, kept))?;
             }
-            SessionCommand::Release(name) => self.transaction().release(name)?,
+            SessionCommand::Release(name) => self.ensure_transaction().release_savepoint(name)?,
             SessionCommand::RollbackTo(name) => {
-                self.settings = self.transaction().roll_back_to(name)?
+                self.settings = self.ensure_transaction().roll_back_to(name)?
             }
-            SessionCommand::DiscardAll if self.transaction().is_block() => {
+            SessionCommand::DiscardAll if self.ensure_transaction().is_block() => {
                 return Err(pg_error(
                     SqlState("25001"),
                     "DISCARD ALL cannot run inside a transaction block",
@@ -456,19 +476,19 @@ impl Session {
         })
     }
 
-    fn end(&mut self, commits: bool, chains: bool) -> Result<&'static str> {
+    fn commit_or_roll_back(&mut self, commits: bool, chains: bool) -> Result<&'static str> {
         if chains {
-            self.transaction().needed_for("AND CHAIN")?;
+            self.ensure_transaction().require_block("AND CHAIN")?;
         }
         let level = SettingChange {
             name: "transaction_isolation".to_owned(),
             value: Some(self.settings.get("transaction_isolation").to_owned()),
             is_local: true,
         };
-        let commits = commits && self.transaction().status != TransactionStatus::Error;
+        let commits = commits && self.ensure_transaction().status != TransactionStatus::Error;
         self.end_transaction(commits);
         if chains {
-            self.change(&SessionCommand::Begin(vec![level], String::new()))?;
+            self.run_session_command(&SessionCommand::Begin(vec![level], String::new()))?;
         }
         Ok(if commits { "COMMIT" } else { "ROLLBACK" })
     }

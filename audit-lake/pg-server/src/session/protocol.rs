@@ -24,11 +24,11 @@ use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
-use super::cancellation::{end_of_statement, survive};
+use super::cancellation::{catch_panic, statement_interrupt};
 use super::client::ClientInput;
 use super::commands::SessionCommand;
 use super::message_stream::LONG_BYTES;
-use super::portals::{PreparedStatement, no_portal};
+use super::portals::{PreparedStatement, unknown_portal_error};
 use super::rows::FormatCodes;
 use super::transaction::Transaction;
 use super::{Session, limits};
@@ -38,37 +38,39 @@ const ENDING_MAX: Duration = Duration::from_millis(800);
 
 impl Session {
     pub(super) async fn serve(mut self) -> io::Result<()> {
-        self.ready();
+        self.send_ready_for_query();
         // After an error in the extended protocol, messages are discarded until `Sync`.
         let mut is_skipping = false;
-        while let Some(next) = self.next(is_skipping).await? {
+        while let Some(next) = self.next_message(is_skipping).await? {
             match next {
                 ClientInput::Message(Heard::Terminate(_)) => break,
                 ClientInput::Message(Heard::Sync(_)) => {
                     is_skipping = false;
-                    self.ready();
+                    self.send_ready_for_query();
                 }
                 ClientInput::Message(Heard::Flush(_)) => self.client.flush().await?,
                 ClientInput::Skipped => {}
                 ClientInput::Message(Heard::Query(query)) => {
-                    let done = self.text(query.query).await;
-                    self.settle(done);
-                    self.ready();
+                    let done = self.handle_simple_query(query.query).await;
+                    self.report_if_failed(done);
+                    self.send_ready_for_query();
                 }
                 ClientInput::Message(other) => {
-                    let done = self.bounded(|session| session.extended(other).boxed()).await;
-                    is_skipping = !self.settle(done);
+                    let done = self
+                        .run_cancellable(|session| session.handle_extended_message(other).boxed())
+                        .await;
+                    is_skipping = !self.report_if_failed(done);
                 }
                 ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
                     self.statements.remove("");
-                    self.settle(Err(why));
-                    self.ready();
+                    self.report_if_failed(Err(why));
+                    self.send_ready_for_query();
                 }
                 ClientInput::Ended { kind, is_unnamed, why } => {
                     if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
                         self.statements.remove("");
                     }
-                    is_skipping = !self.settle(Err(why));
+                    is_skipping = !self.report_if_failed(Err(why));
                 }
             }
         }
@@ -76,32 +78,33 @@ impl Session {
     }
 
     /// Reads the next message. Returns `None` if the client has disconnected.
-    async fn next(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
-        let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
-        let end = end_of_statement(cancel, given, gone.clone()).flatten();
-        let next = self.client.next(&self.asker.turns, is_skipping, end);
+    async fn next_message(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
+        let (cancel, given, gone) =
+            (&self.cancel, self.settings.timeout(), &self.dispatcher.disconnected);
+        let end = statement_interrupt(cancel, given, gone.clone()).flatten();
+        let next = self.client.next_message(&self.dispatcher.quota, is_skipping, end);
         gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
     }
 
     /// Returns the current transaction, starting an implicit one if there is none.
-    pub(super) fn transaction(&mut self) -> &mut Transaction {
+    pub(super) fn ensure_transaction(&mut self) -> &mut Transaction {
         self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now_micros()))
     }
 
     /// Ends the transaction and closes all portals except held cursors.
     pub(super) fn end_transaction(&mut self, commits: bool) {
         match self.transaction.take() {
-            Some(ended) if !commits => self.settings = ended.before,
+            Some(ended) if !commits => self.settings = ended.initial_settings,
             _ => self.settings.commit(),
         }
-        self.portals.retain(|_, portal| portal.outlives(commits));
+        self.portals.retain(|_, portal| portal.survives_transaction_end(commits));
     }
 
     /// Sends the error in `done`, if any, and fails the transaction. Returns true if there was no
     /// error.
-    fn settle(&mut self, done: Result<()>) -> bool {
+    fn report_if_failed(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
-        self.client.refuse("ERROR", &PgError::from_datafusion(&error));
+        self.client.send_error("ERROR", &PgError::from_datafusion(&error));
         match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
             Some(block) => block.status = TransactionStatus::Error,
             None => self.end_transaction(false),
@@ -109,7 +112,7 @@ impl Session {
         false
     }
 
-    fn ready(&mut self) {
+    fn send_ready_for_query(&mut self) {
         let status = self
             .transaction
             .as_ref()
@@ -117,20 +120,22 @@ impl Session {
         if status == TransactionStatus::Idle {
             self.end_transaction(true);
         }
-        for (name, value) in self.settings.reported() {
+        for (name, value) in self.settings.reported_settings() {
             if self.reported.insert(name, value.to_owned()).as_deref() != Some(value) {
-                self.client.say(&Said::ParameterStatus(ParameterStatus::new(
+                self.client.queue_message(&Said::ParameterStatus(ParameterStatus::new(
                     name.to_owned(),
                     value.replace('\0', ""),
                 )));
             }
         }
-        self.client.say(&Said::ReadyForQuery(ReadyForQuery::new(status)));
+        self.client.queue_message(&Said::ReadyForQuery(ReadyForQuery::new(status)));
     }
 
     /// Refuses a command that is not allowed because the transaction has failed.
-    pub(super) fn admit(&mut self, command: &SessionCommand) -> Result<()> {
-        if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
+    pub(super) fn check_not_aborted(&mut self, command: &SessionCommand) -> Result<()> {
+        if self.ensure_transaction().status == TransactionStatus::Error
+            && !command.is_allowed_when_aborted()
+        {
             return Err(pg_error(
                 FAILED_TRANSACTION,
                 "current transaction is aborted, commands ignored until end of transaction block",
@@ -140,53 +145,55 @@ impl Session {
     }
 
     /// Runs `work` until it completes, is cancelled or times out.
-    async fn bounded<T>(
+    async fn run_cancellable<T>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
     ) -> Result<T> {
-        let (given, gone) = (self.settings.timeout(), self.asker.gone.clone());
-        let end = end_of_statement(&self.cancel, given, gone).await;
+        let (given, gone) = (self.settings.timeout(), self.dispatcher.disconnected.clone());
+        let end = statement_interrupt(&self.cancel, given, gone).await;
         let run = async {
             let done = work(self).await?;
-            self.client.link().drain().await?;
+            self.client.stream_after_report().flush_if_full().await?;
             Ok(done)
         };
         let ended = tokio::select! {
             biased;
             ended = end => ended,
-            done = survive(run) => return done,
+            done = catch_panic(run) => return done,
         };
         // Stop the remaining work of all cursors, because nobody will read it.
         self.portals.clear();
         // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
         // would be lost if the runner has to be killed.
-        self.asker.ending.close();
-        let _slow_machine = tokio::time::timeout(ENDING_MAX, self.asker.ending.wait()).await;
-        self.asker.ending.reopen();
+        self.dispatcher.ending.close();
+        let _slow_machine = tokio::time::timeout(ENDING_MAX, self.dispatcher.ending.wait()).await;
+        self.dispatcher.ending.reopen();
         Err(ended)
     }
 
     /// Handles a simple `Query` message. All its statements are parsed before the first one runs.
-    async fn text(&mut self, text: String) -> Result<()> {
+    async fn handle_simple_query(&mut self, text: String) -> Result<()> {
         self.statements.remove("");
         self.portals.remove("");
-        let read = self.bounded(|session| async move { session.asker.read(&text).await }.boxed());
+        let read = self.run_cancellable(|session| {
+            async move { session.dispatcher.parse_statements(&text).await }.boxed()
+        });
         let statements: Vec<_> = read.await?.into_iter().map(PreparedStatement::new).collect();
         // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
-        let bytes = statements.iter().map(PreparedStatement::bytes).sum::<usize>();
-        let _kept = self.asker.turns.keep(bytes.saturating_sub(LONG_BYTES))?;
+        let bytes = statements.iter().map(PreparedStatement::size_bytes).sum::<usize>();
+        let _kept = self.dispatcher.quota.reserve_retained(bytes.saturating_sub(LONG_BYTES))?;
         if statements.len() > 1 {
-            self.transaction().is_of_several = true;
+            self.ensure_transaction().is_multi_statement = true;
         }
         for statement in statements {
-            self.bounded(|session| session.at_once(statement).boxed()).await?;
+            self.run_cancellable(|session| session.bind_and_execute(statement).boxed()).await?;
         }
         Ok(())
     }
 
-    async fn at_once(&mut self, statement: PreparedStatement) -> Result<()> {
+    async fn bind_and_execute(&mut self, statement: PreparedStatement) -> Result<()> {
         let mut portal = self
-            .portal(
+            .bind_portal(
                 Arc::new(statement),
                 Vec::new(),
                 &FormatCodes::default(),
@@ -196,21 +203,22 @@ impl Session {
         if let Some(formats) = self.cursor_formats(&portal) {
             portal.formats = formats;
         }
-        if let Some(columns) = self.columns(&portal)? {
-            self.client.describe(&columns, &portal.formats);
+        if let Some(columns) = self.portal_columns(&portal)? {
+            self.client.send_row_description(&columns, &portal.formats);
         }
         self.execute(&mut portal, None).await
     }
 
-    async fn extended(&mut self, message: Heard) -> Result<()> {
+    async fn handle_extended_message(&mut self, message: Heard) -> Result<()> {
         match message {
-            Heard::Parse(parse) => self.parse(parse).await?,
-            Heard::Bind(bind) => self.bind(bind).await?,
-            Heard::Describe(describe) => self.describe(describe)?,
+            Heard::Parse(parse) => self.handle_parse(parse).await?,
+            Heard::Bind(bind) => self.handle_bind(bind).await?,
+            Heard::Describe(describe) => self.handle_describe(describe)?,
             Heard::Execute(execute) => {
                 let name = execute.name.unwrap_or_default();
                 // A portal that fails or is cancelled is not put back.
-                let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
+                let mut portal =
+                    self.portals.remove(&name).ok_or_else(|| unknown_portal_error(&name))?;
                 self.execute(
                     &mut portal,
                     u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0),
@@ -224,7 +232,7 @@ impl Session {
                     TARGET_TYPE_BYTE_STATEMENT => drop(self.statements.remove(&name)),
                     _ => drop(self.portals.remove(&name)),
                 }
-                self.client.say(&Said::CloseComplete(CloseComplete::new()));
+                self.client.queue_message(&Said::CloseComplete(CloseComplete::new()));
             }
             _ => {
                 return Err(pg_error(
@@ -236,13 +244,13 @@ impl Session {
         Ok(())
     }
 
-    async fn parse(&mut self, parse: Parse) -> Result<()> {
+    async fn handle_parse(&mut self, parse: Parse) -> Result<()> {
         let name = parse.name.unwrap_or_default();
         // Even if this Parse fails, the previous unnamed statement must not run in its place.
         if name.is_empty() {
             self.statements.remove("");
         }
-        let mut all = self.asker.read(&parse.query).await?;
+        let mut all = self.dispatcher.parse_statements(&parse.query).await?;
         let mut statement =
             all.pop().filter(|_| all.is_empty()).map(PreparedStatement::new).ok_or_else(|| {
                 pg_error(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
@@ -253,8 +261,8 @@ impl Session {
                 format!("prepared statement {} already exists", quote_value(&name)),
             ));
         }
-        self.admit(&statement.command)?;
-        limits::check_kept(
+        self.check_not_aborted(&statement.command)?;
+        limits::check_retained_limits(
             "prepared statements",
             self.statements
                 .iter()
@@ -270,14 +278,14 @@ impl Session {
         };
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
-        self.prepare(&mut statement).await?;
-        statement.kept = Some(self.count(&name, statement.bytes())?);
+        self.infer_statement_types(&mut statement).await?;
+        statement.reservation = Some(self.charge_memory(&name, statement.size_bytes())?);
         self.statements.insert(name, Arc::new(statement));
-        self.client.say(&Said::ParseComplete(ParseComplete::new()));
+        self.client.queue_message(&Said::ParseComplete(ParseComplete::new()));
         Ok(())
     }
 
-    fn prepared(&self, name: &str) -> Result<Arc<PreparedStatement>> {
+    fn prepared_statement(&self, name: &str) -> Result<Arc<PreparedStatement>> {
         self.statements.get(name).cloned().ok_or_else(|| {
             pg_error(
                 UNKNOWN_STATEMENT,
@@ -286,13 +294,13 @@ impl Session {
         })
     }
 
-    async fn bind(&mut self, bind: Bind) -> Result<()> {
+    async fn handle_bind(&mut self, bind: Bind) -> Result<()> {
         let (statement, formats) = (
-            self.prepared(bind.statement_name.as_deref().unwrap_or_default())?,
+            self.prepared_statement(bind.statement_name.as_deref().unwrap_or_default())?,
             FormatCodes(bind.parameter_format_codes),
         );
         let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
-        if bind.parameters.len() != count || !formats.fit(count) {
+        if bind.parameters.len() != count || !formats.is_valid_for_count(count) {
             return Err(pg_error(
                 PROTOCOL_VIOLATION,
                 format!(
@@ -301,50 +309,53 @@ impl Session {
                 ),
             ));
         }
-        limits::check_values(&bind.parameters)?;
+        limits::check_parameter_sizes(&bind.parameters)?;
         if name.is_empty() {
             self.portals.remove("");
         }
         let portal = self
-            .portal(
+            .bind_portal(
                 statement,
                 bind.parameters,
                 &formats,
                 FormatCodes(bind.result_column_format_codes),
             )
             .await?;
-        if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
+        if self
+            .portal_columns(&portal)?
+            .is_some_and(|columns| !portal.formats.is_valid_for_count(columns.len()))
+        {
             return Err(pg_error(
                 PROTOCOL_VIOLATION,
                 "the number of result formats in the bind message does not match the number of result columns",
             ));
         }
-        self.keep(name, portal)?;
-        self.client.say(&Said::BindComplete(BindComplete::new()));
+        self.store_portal(name, portal)?;
+        self.client.queue_message(&Said::BindComplete(BindComplete::new()));
         Ok(())
     }
 
-    fn describe(&mut self, describe: Describe) -> Result<()> {
+    fn handle_describe(&mut self, describe: Describe) -> Result<()> {
         let name = describe.name.unwrap_or_default();
         let (columns, formats) = if describe.target_type == TARGET_TYPE_BYTE_STATEMENT {
-            let statement = self.prepared(&name)?;
-            self.client.say(&Said::ParameterDescription(ParameterDescription::new(
+            let statement = self.prepared_statement(&name)?;
+            self.client.queue_message(&Said::ParameterDescription(ParameterDescription::new(
                 statement.oids.clone(),
             )));
             (
-                self.fetched_columns(&statement.command)
+                self.columns_for_fetch(&statement.command)
                     .ok()
                     .flatten()
                     .or_else(|| statement.columns.clone()),
                 FormatCodes::default(),
             )
         } else {
-            let portal = self.portals.get(&name).ok_or_else(|| no_portal(&name))?;
-            (self.columns(portal)?, portal.formats.clone())
+            let portal = self.portals.get(&name).ok_or_else(|| unknown_portal_error(&name))?;
+            (self.portal_columns(portal)?, portal.formats.clone())
         };
         match columns {
-            Some(columns) => self.client.describe(&columns, &formats),
-            None => self.client.say(&Said::NoData(NoData::new())),
+            Some(columns) => self.client.send_row_description(&columns, &formats),
+            None => self.client.queue_message(&Said::NoData(NoData::new())),
         }
         Ok(())
     }

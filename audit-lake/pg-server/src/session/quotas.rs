@@ -31,9 +31,9 @@ pub(super) struct RetainedMemory(Arc<PersonQuota>, usize);
 
 impl Drop for RetainedMemory {
     fn drop(&mut self) {
-        let mut all = self.0.all.kept_bytes.lock();
+        let mut all = self.0.registry.retained_bytes.lock();
         *all -= self.1;
-        self.0.kept_bytes.fetch_sub(self.1, Ordering::Relaxed);
+        self.0.retained_bytes.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
 
@@ -43,45 +43,45 @@ pub(super) type TransitPermit = [OwnedSemaphorePermit; 2];
 /// A person's share of a global memory budget for messages in transit.
 #[derive(Debug)]
 pub(super) struct TransitBudget {
-    own: Arc<Semaphore>,
-    all: Arc<Semaphore>,
+    personal: Arc<Semaphore>,
+    shared: Arc<Semaphore>,
     bytes_max: usize,
 }
 
 impl TransitBudget {
-    fn of(all: &Arc<Semaphore>, bytes_max: usize) -> Self {
-        Self { own: Arc::new(Semaphore::new(bytes_max)), all: Arc::clone(all), bytes_max }
+    fn new(all: &Arc<Semaphore>, bytes_max: usize) -> Self {
+        Self { personal: Arc::new(Semaphore::new(bytes_max)), shared: Arc::clone(all), bytes_max }
     }
 
     /// Waits until `bytes` can be reserved.
-    pub(super) async fn room(&self, bytes: usize) -> Option<TransitPermit> {
+    pub(super) async fn reserve(&self, bytes: usize) -> Option<TransitPermit> {
         let of = |room| {
             Arc::<Semaphore>::clone(room).acquire_many_owned(bytes.min(self.bytes_max) as u32)
         };
-        Some([of(&self.own).await.ok()?, of(&self.all).await.ok()?])
+        Some([of(&self.personal).await.ok()?, of(&self.shared).await.ok()?])
     }
 }
 
 /// The global quotas, and the quota of each person who has a session.
 #[derive(Debug)]
 pub(super) struct QuotaRegistry {
-    each: Mutex<HashMap<String, Weak<PersonQuota>>>,
+    by_person: Mutex<HashMap<String, Weak<PersonQuota>>>,
     /// The total retained bytes. This lock is also held while a person's own count changes.
-    kept_bytes: Mutex<usize>,
-    heard: Arc<Semaphore>,
+    retained_bytes: Mutex<usize>,
+    received: Arc<Semaphore>,
     sent: Arc<Semaphore>,
 }
 
 /// The quotas of one person.
 #[derive(Debug)]
 pub(super) struct PersonQuota {
-    all: Arc<QuotaRegistry>,
+    registry: Arc<QuotaRegistry>,
     person: String,
     statements: Semaphore,
-    kept_bytes: AtomicUsize,
+    retained_bytes: AtomicUsize,
     /// The budget for received messages. `sent` is separate, because a holder of this one may wait
     /// for that one.
-    pub(super) heard: TransitBudget,
+    pub(super) received: TransitBudget,
     pub(super) sent: TransitBudget,
 }
 
@@ -89,22 +89,22 @@ impl Default for QuotaRegistry {
     fn default() -> Self {
         let (each, kept_bytes) = Default::default();
         let [heard, sent] = [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
-        Self { each, kept_bytes, heard, sent }
+        Self { by_person: each, retained_bytes: kept_bytes, received: heard, sent }
     }
 }
 
 impl QuotaRegistry {
-    pub(super) fn of(self: &Arc<Self>, person: &str) -> Arc<PersonQuota> {
-        let mut each = self.each.lock();
+    pub(super) fn quota_for(self: &Arc<Self>, person: &str) -> Arc<PersonQuota> {
+        let mut each = self.by_person.lock();
         each.retain(|_, turns| turns.strong_count() > 0);
         each.get(person).and_then(Weak::upgrade).unwrap_or_else(|| {
             let turns = Arc::new(PersonQuota {
-                all: Arc::clone(self),
+                registry: Arc::clone(self),
                 person: person.to_owned(),
                 statements: Semaphore::new(STATEMENTS_PER_PERSON_MAX),
-                kept_bytes: AtomicUsize::default(),
-                heard: TransitBudget::of(&self.heard, HEARD_BYTES_MAX.0),
-                sent: TransitBudget::of(&self.sent, SENT_BYTES_MAX.0),
+                retained_bytes: AtomicUsize::default(),
+                received: TransitBudget::new(&self.received, HEARD_BYTES_MAX.0),
+                sent: TransitBudget::new(&self.sent, SENT_BYTES_MAX.0),
             });
             each.insert(person.to_owned(), Arc::downgrade(&turns));
             turns
@@ -118,16 +118,16 @@ impl PersonQuota {
     }
 
     /// Waits until the person may run another statement.
-    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn acquire_statement_slot(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         self.statements.acquire().await.ok()
     }
 
     /// Reserves memory for state that a session keeps between messages, because all users share the
     /// process. Fails if the quota is exceeded.
-    pub(super) fn keep(self: &Arc<Self>, bytes: usize) -> Result<RetainedMemory> {
-        let mut all = self.all.kept_bytes.lock();
-        let theirs = self.kept_bytes.load(Ordering::Relaxed);
+    pub(super) fn reserve_retained(self: &Arc<Self>, bytes: usize) -> Result<RetainedMemory> {
+        let mut all = self.registry.retained_bytes.lock();
+        let theirs = self.retained_bytes.load(Ordering::Relaxed);
         let most = (KEPT_BYTES_MAX.saturating_sub(*all - theirs) / 2).max(KEPT_BYTES_MIN);
         if bytes > most.saturating_sub(theirs) {
             let text = format!(
@@ -137,7 +137,7 @@ impl PersonQuota {
             return Err(pg_error(TOO_LARGE, text));
         }
         *all += bytes;
-        self.kept_bytes.store(theirs + bytes, Ordering::Relaxed);
+        self.retained_bytes.store(theirs + bytes, Ordering::Relaxed);
         Ok(RetainedMemory(Arc::clone(self), bytes))
     }
 }
@@ -147,47 +147,57 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn statements_of_one_person_wait_for_each_other() {
+    async fn concurrent_statements_are_limited_per_person() {
         let people = Arc::new(QuotaRegistry::default());
-        let (one, two) = (people.of("user:erin"), people.of("user:erin"));
+        let (one, two) = (people.quota_for("user:erin"), people.quota_for("user:erin"));
         let mut running = Vec::new();
         for _ in 0..STATEMENTS_PER_PERSON_MAX {
-            running.push(one.turn().await.expect("a turn"));
+            running.push(one.acquire_statement_slot().await.expect("a turn"));
         }
-        let mut next = std::pin::pin!(two.turn());
+        let mut next = std::pin::pin!(two.acquire_statement_slot());
         assert!(futures::poll!(&mut next).is_pending());
-        assert!(people.of("user:lee").turn().await.is_some(), "others do not wait");
+        assert!(
+            people.quota_for("user:lee").acquire_statement_slot().await.is_some(),
+            "others do not wait"
+        );
         running.pop();
         assert!(next.await.is_some());
     }
 
     #[tokio::test]
-    async fn bytes_are_counted_for_all_sessions_of_a_person() {
+    async fn memory_quota_is_shared_by_all_sessions_of_a_person() {
         let people = Arc::new(QuotaRegistry::default());
-        let (one, two, other) =
-            (people.of("user:erin"), people.of("user:erin"), people.of("user:lee"));
-        let all =
-            (one.keep(KEPT_BYTES_MAX / 2).expect("her part"), one.sent.room(usize::MAX).await);
-        let mut row = std::pin::pin!(two.sent.room(1));
-        assert!(two.keep(1).is_err() && futures::poll!(&mut row).is_pending());
-        assert!(other.keep(1).is_ok() && other.sent.room(1).await.is_some());
+        let (one, two, other) = (
+            people.quota_for("user:erin"),
+            people.quota_for("user:erin"),
+            people.quota_for("user:lee"),
+        );
+        let all = (
+            one.reserve_retained(KEPT_BYTES_MAX / 2).expect("her part"),
+            one.sent.reserve(usize::MAX).await,
+        );
+        let mut row = std::pin::pin!(two.sent.reserve(1));
+        assert!(two.reserve_retained(1).is_err() && futures::poll!(&mut row).is_pending());
+        assert!(other.reserve_retained(1).is_ok() && other.sent.reserve(1).await.is_some());
         drop(all);
-        assert!(two.keep(1).is_ok() && row.await.is_some());
+        assert!(two.reserve_retained(1).is_ok() && row.await.is_some());
     }
 
     #[tokio::test]
-    async fn many_people_together_fill_nothing_and_keep_nobody_from_asking() {
+    async fn total_quota_is_bounded_but_everyone_keeps_a_minimum() {
         let people = Arc::new(QuotaRegistry::default());
         let (mut kept, mut sent) = (Vec::new(), Vec::new());
         for person in 0..100 {
-            let turns = people.of(&person.to_string());
-            kept.extend(std::iter::from_fn(|| turns.keep(MIB).ok()));
-            sent.extend(futures::FutureExt::now_or_never(turns.sent.room(32 * MIB)));
+            let turns = people.quota_for(&person.to_string());
+            kept.extend(std::iter::from_fn(|| turns.reserve_retained(MIB).ok()));
+            sent.extend(futures::FutureExt::now_or_never(turns.sent.reserve(32 * MIB)));
         }
         assert_eq!((kept.len(), sent.len()), (127, 8));
-        let erin = people.of("user:erin");
-        assert!(erin.keep(KEPT_BYTES_MIN).is_ok() && erin.keep(MIB).is_err());
+        let erin = people.quota_for("user:erin");
+        assert!(
+            erin.reserve_retained(KEPT_BYTES_MIN).is_ok() && erin.reserve_retained(MIB).is_err()
+        );
         drop(kept);
-        assert!(erin.keep(64 * MIB).is_ok());
+        assert!(erin.reserve_retained(64 * MIB).is_ok());
     }
 }

@@ -46,34 +46,34 @@ pub(crate) enum RunnerLocation {
 /// The state shared by all queries of one session.
 #[derive(Clone)]
 pub(super) struct QueryDispatcher {
-    pub(super) venue: RunnerLocation,
-    pub(super) turns: Arc<PersonQuota>,
+    pub(super) runners: RunnerLocation,
+    pub(super) quota: Arc<PersonQuota>,
     /// Set when a query reads the lake.
-    pub(super) asking: Arc<LakeReadFlag>,
+    pub(super) read_flag: Arc<LakeReadFlag>,
     /// Tracks queries that have ended but whose work is still running. It is closed while the
     /// session waits for them.
     pub(super) ending: TaskTracker,
     /// Cancelled when the client disconnects.
-    pub(super) gone: CancellationToken,
+    pub(super) disconnected: CancellationToken,
 }
 
 /// A planned query whose rows can be fetched from a runner.
 pub(super) struct RemoteQuery {
     pub(super) columns: Vec<ResultColumn>,
-    question: PlanRequest,
-    asker: QueryDispatcher,
+    request: PlanRequest,
+    dispatcher: QueryDispatcher,
     /// The connection to the runner, or `None` once all rows were returned.
-    call: Option<RunnerConnection>,
+    connection: Option<RunnerConnection>,
     /// True once the client has received any part of the result.
     has_begun: bool,
-    _kept: RetainedMemory,
+    _reservation: RetainedMemory,
 }
 
 /// A connection to the runner that executes a query.
 struct RunnerConnection {
     /// Always `Some` until dropped.
-    held: Option<(MessageStream, Option<RunnerLease>)>,
-    asker: QueryDispatcher,
+    inner: Option<(MessageStream, Option<RunnerLease>)>,
+    dispatcher: QueryDispatcher,
     /// True while a reply from the runner is outstanding.
     is_busy: bool,
 }
@@ -109,7 +109,7 @@ impl From<RunnerFailure> for DataFusionError {
     }
 }
 
-fn too_large() -> RunnerFailure {
+fn out_of_memory_failure() -> RunnerFailure {
     RunnerFailure::Failed(pg_error(
         OUT_OF_MEMORY,
         format!(
@@ -119,17 +119,17 @@ fn too_large() -> RunnerFailure {
     ))
 }
 
-fn unreachable(error: impl std::fmt::Display) -> RunnerFailure {
+fn unreachable_failure(error: impl std::fmt::Display) -> RunnerFailure {
     let text = format!("no process is available to run this statement: {error}; try again later");
     RunnerFailure::Failed(pg_error(SYSTEM_ERROR, text))
 }
 
-async fn lost(lease: Option<&RunnerLease>) -> RunnerFailure {
+async fn diagnose_lost_runner(lease: Option<&RunnerLease>) -> RunnerFailure {
     let Some(lease) = lease else { return RunnerFailure::Lost };
-    match lease.lost().await {
+    match lease.reap_lost_runner().await {
         Some(KillReason::DiskFull) => RunnerFailure::Failed(pg_error(DISK_FULL, NEARLY_FULL)),
         Some(KillReason::Stubborn) => RunnerFailure::Bystander,
-        Some(KillReason::TooLarge) => too_large(),
+        Some(KillReason::TooLarge) => out_of_memory_failure(),
         None => RunnerFailure::Lost,
     }
 }
@@ -137,7 +137,7 @@ async fn lost(lease: Option<&RunnerLease>) -> RunnerFailure {
 impl RunnerFailure {
     /// Returns true if the query should be retried. `losses` is the remaining number of retries
     /// after a lost runner.
-    fn is_tried_again(&self, losses: &mut usize) -> bool {
+    fn should_retry(&self, losses: &mut usize) -> bool {
         match self {
             Self::Bystander => true,
             Self::Lost => losses.checked_sub(1).map(|left| *losses = left).is_some(),
@@ -148,59 +148,63 @@ impl RunnerFailure {
 
 impl RunnerConnection {
     async fn new(asker: &QueryDispatcher) -> Result<Self, RunnerFailure> {
-        let (stream, lease) = match &asker.venue {
+        let (stream, lease) = match &asker.runners {
             RunnerLocation::Here(runner) => {
-                let (ours, theirs) = UnixStream::pair().map_err(unreachable)?;
+                let (ours, theirs) = UnixStream::pair().map_err(unreachable_failure)?;
                 tokio::spawn(runner.clone().serve(theirs));
                 (ours, None)
             }
             RunnerLocation::Apart(runners) => {
-                let lease = runners.lease(asker.turns.person()).map_err(unreachable)?;
+                let lease = runners.lease(asker.quota.person()).map_err(unreachable_failure)?;
                 match lease.connect().await {
                     Ok(stream) => (stream, Some(lease)),
                     Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                        return Err(lost(Some(&lease)).await);
+                        return Err(diagnose_lost_runner(Some(&lease)).await);
                     }
-                    Err(error) => return Err(unreachable(error)),
+                    Err(error) => return Err(unreachable_failure(error)),
                 }
             }
         };
         let held = Some((MessageStream::new(stream), lease));
-        Ok(Self { held, asker: asker.clone(), is_busy: false })
+        Ok(Self { inner: held, dispatcher: asker.clone(), is_busy: false })
     }
 
     /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
     /// precede the reply go to the client in `to`, whose flag is then set.
-    async fn ask(
+    async fn send_request(
         &mut self,
         request: &(impl serde::Serialize + Sync),
         mut to: Option<(&mut ClientConnection, &mut bool)>,
     ) -> Result<RunnerReply, RunnerFailure> {
-        let (link, lease) = self.held.as_mut().ok_or(RunnerFailure::Lost)?;
+        let (link, lease) = self.inner.as_mut().ok_or(RunnerFailure::Lost)?;
         let lease = lease.as_ref();
-        let _turn = self.asker.turns.turn().await;
+        let _turn = self.dispatcher.quota.acquire_statement_slot().await;
         self.is_busy = true;
-        runner_protocol::say(link, request);
+        runner_protocol::queue_message(link, request);
         let reply = async {
             loop {
-                let long = match link.head().await {
+                let long = match link.peek_header().await {
                     Ok((_, bytes)) if bytes > LONG_BYTES && to.is_some() => {
-                        self.asker.turns.sent.room(bytes).await
+                        self.dispatcher.quota.sent.reserve(bytes).await
                     }
                     _ => None,
                 };
-                let Ok((kind, body)) = link.next().await else { return Err(lost(lease).await) };
+                let Ok((kind, body)) = link.next_message().await else {
+                    return Err(diagnose_lost_runner(lease).await);
+                };
                 let said = (kind == OURS).then(|| serde_json::from_slice(&body)).transpose();
-                let sent = match (said.map_err(unreachable)?, &mut to) {
-                    (Some(RunnerReply::Reads), Some((client, _))) => client.announce().await,
+                let sent = match (said.map_err(unreachable_failure)?, &mut to) {
+                    (Some(RunnerReply::Reads), Some((client, _))) => {
+                        client.report_lake_read().await
+                    }
                     (Some(RunnerReply::Reads) | None, None) => Ok(()),
                     (Some(reply), _) => return Ok(reply),
                     (None, Some((client, has_begun))) => {
                         **has_begun = true;
-                        client.link().say_bytes(kind, &body);
+                        client.stream_after_report().queue_raw(kind, &body);
                         drop(body);
-                        client.link().long = long;
-                        client.link().drain().await
+                        client.stream_after_report().permit = long;
+                        client.stream_after_report().flush_if_full().await
                     }
                 };
                 sent.map_err(DataFusionError::from)?;
@@ -208,73 +212,73 @@ impl RunnerConnection {
         };
         let reply = tokio::select! {
             reply = reply => reply?,
-            () = outgrown(|| lease.map_or_else(ResidentSizes::default, RunnerLease::sizes)) => return Err(too_large()),
+            () = outgrown(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_sizes)) => return Err(out_of_memory_failure()),
         };
-        link.rest();
+        link.free_empty_buffers();
         self.is_busy = false;
         Ok(reply)
     }
 
     /// Opens a connection and sends its first request, retrying if the runner is lost. Returns the
     /// connection and the reply.
-    async fn begin(
+    async fn open_with_request(
         asker: &QueryDispatcher,
         request: RunnerRequest<&str, &PlanRequest>,
     ) -> Result<(Self, RunnerReply), RunnerFailure> {
         let begin = async || {
             let mut call = Self::new(asker).await?;
-            call.ask(&request, None).await.map(|reply| (call, reply))
+            call.send_request(&request, None).await.map(|reply| (call, reply))
         };
         let mut losses = LOSSES_MAX;
         loop {
             match begin().await {
-                Err(why) if why.is_tried_again(&mut losses) => {}
+                Err(why) if why.should_retry(&mut losses) => {}
                 begun => return begun,
             }
         }
     }
 
-    async fn planned(
+    async fn open_and_plan(
         asker: &QueryDispatcher,
         question: &PlanRequest,
     ) -> Result<(Self, PlanSummary), RunnerFailure> {
-        match Self::begin(asker, RunnerRequest::Plan(question)).await? {
+        match Self::open_with_request(asker, RunnerRequest::Plan(question)).await? {
             (call, RunnerReply::Planned(outline)) => Ok((call, outline)),
-            (_, other) => Err(refusal(other)),
+            (_, other) => Err(failure_from_reply(other)),
         }
     }
 }
 
 impl QueryDispatcher {
     /// Parses a query string into statements. Returns one empty statement if it has none.
-    pub(super) async fn read(&self, text: &str) -> Result<Vec<ParsedCommand>> {
-        if let Some(plain) = parsing::plain(text)? {
+    pub(super) async fn parse_statements(&self, text: &str) -> Result<Vec<ParsedCommand>> {
+        if let Some(plain) = parsing::parse_if_queryless(text)? {
             return Ok(plain);
         }
-        match RunnerConnection::begin(self, RunnerRequest::Read(text)).await?.1 {
+        match RunnerConnection::open_with_request(self, RunnerRequest::Read(text)).await?.1 {
             RunnerReply::Statements(all) => Ok(all),
-            other => Err(refusal(other).into()),
+            other => Err(failure_from_reply(other).into()),
         }
     }
 }
 
-fn refusal(reply: RunnerReply) -> RunnerFailure {
+fn failure_from_reply(reply: RunnerReply) -> RunnerFailure {
     match reply {
         RunnerReply::Failed(state, text) => {
-            RunnerFailure::Failed(runner_protocol::failure(state, text))
+            RunnerFailure::Failed(runner_protocol::rebuild_error(state, text))
         }
-        _ => unreachable(io::ErrorKind::InvalidData),
+        _ => unreachable_failure(io::ErrorKind::InvalidData),
     }
 }
 
 impl Drop for RunnerConnection {
     fn drop(&mut self) {
-        let (Some((link, lease)), was_interrupted) = (self.held.take(), self.is_busy) else {
+        let (Some((link, lease)), was_interrupted) = (self.inner.take(), self.is_busy) else {
             return;
         };
-        let QueryDispatcher { ending, gone, .. } = self.asker.clone();
+        let QueryDispatcher { ending, disconnected: gone, .. } = self.dispatcher.clone();
         let is_urgent = move || was_interrupted || ending.is_closed() || gone.is_cancelled();
-        self.asker.ending.spawn(async move {
+        self.dispatcher.ending.spawn(async move {
             let closed = link.close();
             let Some(lease) = lease else { return drop(closed.await) };
             tokio::select! {
@@ -301,13 +305,25 @@ impl RemoteQuery {
         asker: &QueryDispatcher,
         mut question: PlanRequest,
     ) -> Result<(Self, PlanSummary)> {
-        let (call, outline) = RunnerConnection::planned(asker, &question).await?;
+        let (call, outline) = RunnerConnection::open_and_plan(asker, &question).await?;
         if let Some(moment) = &outline.moment {
             question.sees = SnapshotChoice::Pinned(Some(moment.clone()));
         }
-        let _kept = asker.turns.keep(OPEN_BYTES + question.bytes() + outline.bytes())?;
+        let _kept = asker
+            .quota
+            .reserve_retained(OPEN_BYTES + question.size_bytes() + outline.size_bytes())?;
         let (columns, asker) = (outline.columns.clone(), asker.clone());
-        Ok((Self { columns, question, asker, call: Some(call), has_begun: false, _kept }, outline))
+        Ok((
+            Self {
+                columns,
+                request: question,
+                dispatcher: asker,
+                connection: Some(call),
+                has_begun: false,
+                _reservation: _kept,
+            },
+            outline,
+        ))
     }
 
     /// Forwards rows to the client and returns their number. After an error, the query has no more
@@ -317,20 +333,22 @@ impl RemoteQuery {
         fetch: FetchRequest,
         client: &mut ClientConnection,
     ) -> Result<u64> {
-        let Some(mut call) = self.call.take() else { return Ok(0) };
-        let (mut unsaid, mut losses) = (LakeReadGuard(Some(&self.asker.asking)), LOSSES_MAX);
+        let Some(mut call) = self.connection.take() else { return Ok(0) };
+        let (mut unsaid, mut losses) =
+            (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOSSES_MAX);
         let reply = loop {
-            match call.ask(&fetch, Some((client, &mut self.has_begun))).await {
-                Err(why) if !self.has_begun && why.is_tried_again(&mut losses) => {
-                    call = RunnerConnection::planned(&self.asker, &self.question).await?.0;
+            match call.send_request(&fetch, Some((client, &mut self.has_begun))).await {
+                Err(why) if !self.has_begun && why.should_retry(&mut losses) => {
+                    call =
+                        RunnerConnection::open_and_plan(&self.dispatcher, &self.request).await?.0;
                 }
                 reply => break reply?,
             }
         };
         unsaid.0 = None;
-        let RunnerReply::Sent(count) = reply else { return Err(refusal(reply).into()) };
+        let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
         self.has_begun |= count > 0;
-        self.call = (fetch.most == Some(count)).then_some(call);
+        self.connection = (fetch.most == Some(count)).then_some(call);
         Ok(count)
     }
 }

@@ -23,7 +23,7 @@ use writ_lake_query::plan::join_sides;
 use writ_lake_query::plan::join_sides::JoinMeasurement;
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::cancellation::survive;
+use super::cancellation::catch_panic;
 use super::runner::SessionConnection;
 
 /// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
@@ -55,7 +55,7 @@ impl FormatCodes {
         self.0.get(if self.0.len() == 1 { 0 } else { at }) == Some(&1)
     }
 
-    pub(super) fn fit(&self, count: usize) -> bool {
+    pub(super) fn is_valid_for_count(&self, count: usize) -> bool {
         self.0.len() <= 1 || self.0.len() == count
     }
 }
@@ -73,13 +73,13 @@ pub(super) struct ResultRows {
     batch: (Vec<ValueReader>, std::ops::Range<usize>),
     /// The reservation that holds the batch's memory between fetches, and the batch's size in
     /// bytes.
-    parked: (MemoryReservation, usize),
+    idle_reservation: (MemoryReservation, usize),
     /// The session's time zone at the latest fetch.
     zone: PgTimeZone,
 }
 
 /// Removes internal name suffixes from `EXPLAIN` output.
-fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
+fn clean_explain_output(plans: &RecordBatch) -> Result<RecordBatch> {
     let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
         Some(texts) => {
             Arc::new(texts.iter().map(|it| it.map(strip_name_suffixes)).collect::<StringArray>())
@@ -93,7 +93,7 @@ fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
 type StartedResult = (Option<RecordBatch>, SendableRecordBatchStream);
 
 /// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
-fn begun<'p>(
+fn run_to_first_batch<'p>(
     plan: &'p LogicalPlan,
     planned: Option<Arc<dyn ExecutionPlan>>,
     state: &'p SessionState,
@@ -105,24 +105,27 @@ fn begun<'p>(
             None => state.create_physical_plan(plan).await?,
         };
         // If the query reads the lake, send that notice now.
-        caller.link().flush().await?;
+        caller.stream_after_report().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
         if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
             rest = Box::pin(RecordBatchStreamAdapter::new(
                 rest.schema(),
-                rest.map(|it| readable(&it?)),
+                rest.map(|it| clean_explain_output(&it?)),
             ));
         }
         Ok((rest.try_next().await?, rest))
     };
-    survive(run).boxed()
+    catch_panic(run).boxed()
 }
 
 impl ResultRows {
     pub(super) fn new(columns: Vec<ResultColumn>, plan: LogicalPlan, state: SessionState) -> Self {
         Self {
             columns,
-            parked: (MemoryConsumer::new("cursor").register(&state.runtime_env().memory_pool), 0),
+            idle_reservation: (
+                MemoryConsumer::new("cursor").register(&state.runtime_env().memory_pool),
+                0,
+            ),
             source: ResultSource::Waiting(Box::new((plan, state))),
             batch: (Vec::new(), 0..0),
             zone: PgTimeZone::UTC,
@@ -131,7 +134,7 @@ impl ResultRows {
 
     /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
     /// after an error.
-    pub(super) async fn next(
+    pub(super) async fn next_row(
         &mut self,
         zone: PgTimeZone,
         caller: &mut SessionConnection,
@@ -142,10 +145,12 @@ impl ResultRows {
                 return Ok(Some(row));
             }
             self.batch.0.clear();
-            self.parked.0.free();
-            self.parked.1 = 0;
+            self.idle_reservation.0.free();
+            self.idle_reservation.1 = 0;
             let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
-                ResultSource::Waiting(query) => first(query.0, query.1, caller).await?,
+                ResultSource::Waiting(query) => {
+                    start_with_join_retry(query.0, query.1, caller).await?
+                }
                 ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
                 ResultSource::Ended => return Ok(None),
             };
@@ -158,7 +163,7 @@ impl ResultRows {
                     .collect::<Result<_>>()?,
                 0..batch.num_rows(),
             );
-            (self.source, self.parked.1) =
+            (self.source, self.idle_reservation.1) =
                 (ResultSource::Running(rest), get_record_batch_memory_size(&batch));
             // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
@@ -167,12 +172,12 @@ impl ResultRows {
 
     /// Charges the current batch to the user's memory share between fetches, because a session may
     /// keep many cursors open.
-    pub(super) fn park(&mut self) -> Result<()> {
-        self.parked.0.try_resize(self.parked.1)
+    pub(super) fn reserve_idle_batch(&mut self) -> Result<()> {
+        self.idle_reservation.0.try_resize(self.idle_reservation.1)
     }
 
-    /// Returns the values and types of the row that [`Self::next`] has just returned.
-    fn values(&self, row: usize) -> impl Iterator<Item = Result<(PgValue<'_>, &PgType)>> {
+    /// Returns the values and types of the row that [`Self::next_row`] has just returned.
+    fn row_values(&self, row: usize) -> impl Iterator<Item = Result<(PgValue<'_>, &PgType)>> {
         let mut bytes = 0;
         self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
             let value = column.get(row)?;
@@ -185,14 +190,14 @@ impl ResultRows {
     }
 
     /// Writes a row in the layout of `DataRow`, which binary `COPY` also uses.
-    pub(super) fn write(
+    pub(super) fn write_data_row(
         &self,
         row: usize,
         formats: &FormatCodes,
         out: &mut BytesMut,
     ) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
-        self.values(row).enumerate().try_for_each(|(at, value)| {
+        self.row_values(row).enumerate().try_for_each(|(at, value)| {
             let (value, kind) = value?;
             binary::write_length_prefixed(&value, out, |out| match formats.is_binary(at) {
                 true => binary::write(&value, kind, out),
@@ -204,17 +209,17 @@ impl ResultRows {
     }
 
     /// Returns a row's values in text format. `None` is NULL.
-    pub(super) fn texts(&self, row: usize) -> Result<Vec<Option<String>>> {
+    pub(super) fn row_as_text(&self, row: usize) -> Result<Vec<Option<String>>> {
         let written = |(value, kind): (PgValue<'_>, _)| {
             (!value.is_null())
                 .then(|| Ok(text::format(&value, kind, self.zone)?.into_owned()))
                 .transpose()
         };
-        self.values(row).map(|value| written(value?)).collect()
+        self.row_values(row).map(|value| written(value?)).collect()
     }
 }
 
-fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
+fn is_out_of_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
     answer.as_ref().is_err_and(|error| {
         PgError::from_datafusion(error).state == OUT_OF_MEMORY
             && error.to_string().contains(wanted_by)
@@ -226,30 +231,30 @@ fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
 /// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
 /// large. The first retry builds on the sides that are actually smaller. Later retries use
 /// sort-merge joins, which can spill to disk.
-async fn first(
+async fn start_with_join_retry(
     plan: LogicalPlan,
     mut state: SessionState,
     caller: &mut SessionConnection,
 ) -> Result<StartedResult> {
-    let mut answer = begun(&plan, None, &state, caller).await;
-    if !lacks_memory(&answer, JOIN) {
+    let mut answer = run_to_first_batch(&plan, None, &state, caller).await;
+    if !is_out_of_memory(&answer, JOIN) {
         return answer;
     }
-    let can_sort = lacks_memory(&answer, JOIN_ON_KEYS);
+    let can_sort = is_out_of_memory(&answer, JOIN_ON_KEYS);
     let JoinMeasurement { plan: weighed, row_bytes } =
-        survive(join_sides::weigh(&plan, &state)).boxed().await?;
+        catch_panic(join_sides::weigh(&plan, &state)).boxed().await?;
     if weighed.is_some() {
-        answer = begun(&plan, weighed, &state, caller).await;
+        answer = run_to_first_batch(&plan, weighed, &state, caller).await;
     }
-    let can_sort = can_sort || lacks_memory(&answer, JOIN_ON_KEYS);
+    let can_sort = can_sort || is_out_of_memory(&answer, JOIN_ON_KEYS);
     // Fall back to small batches, because rows that were not measured may be longer.
     let many = Some(SORTED_BYTES_AT_ONCE / row_bytes).filter(|rows| *rows > SORTED_ROWS_AT_ONCE);
     for rows in many.into_iter().chain([SORTED_ROWS_AT_ONCE]) {
-        if can_sort && lacks_memory(&answer, "") {
+        if can_sort && is_out_of_memory(&answer, "") {
             let config = state.config_mut();
             *config = config.clone().with_batch_size(config.batch_size().min(rows));
             config.options_mut().optimizer.prefer_hash_join = false;
-            answer = begun(&plan, None, &state, caller).await;
+            answer = run_to_first_batch(&plan, None, &state, caller).await;
         }
     }
     answer

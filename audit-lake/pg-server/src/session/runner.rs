@@ -22,7 +22,7 @@ use writ_lake_query::task_tracker::QueryTasks;
 use writ_lake_store::lake_view::LakeSnapshot;
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::cancellation::survive;
+use super::cancellation::catch_panic;
 use super::commands::{QueryPurpose, SessionCommand};
 use super::message_stream::MessageStream;
 use super::rows::ResultRows;
@@ -51,31 +51,31 @@ const KNOWN_MAX: usize = 8;
 pub(crate) struct QueryExecutor {
     engine: SqlEngine,
     /// The runtime on which DataFusion runs.
-    threads: Handle,
+    runtime: Handle,
     /// The cached initial session state of recent auditors, most recent first.
-    known: Arc<Mutex<VecDeque<(AuditorHeader, SessionState)>>>,
+    state_cache: Arc<Mutex<VecDeque<(AuditorHeader, SessionState)>>>,
 }
 
 /// The connection back to the session. All output passes through here, so the notice that the lake
 /// is read always comes first.
 pub(super) struct SessionConnection {
-    link: MessageStream,
-    asking: Arc<LakeReadFlag>,
+    stream: MessageStream,
+    read_flag: Arc<LakeReadFlag>,
 }
 
 impl SessionConnection {
-    pub(super) fn link(&mut self) -> &mut MessageStream {
-        if self.asking.take() {
-            runner_protocol::say(&mut self.link, &RunnerReply::Reads);
+    pub(super) fn stream_after_report(&mut self) -> &mut MessageStream {
+        if self.read_flag.take() {
+            runner_protocol::queue_message(&mut self.stream, &RunnerReply::Reads);
         }
-        &mut self.link
+        &mut self.stream
     }
 }
 
 impl QueryExecutor {
     /// Creates a runner whose queries run on the current runtime.
     pub(crate) fn new(engine: SqlEngine) -> Self {
-        Self { engine, threads: Handle::current(), known: Arc::default() }
+        Self { engine, runtime: Handle::current(), state_cache: Arc::default() }
     }
 
     /// Serves one query until the session closes the connection, and closes this side once all the
@@ -84,15 +84,15 @@ impl QueryExecutor {
     /// Call this on a runtime that queries cannot keep busy.
     pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
         let (same, stop, work) =
-            (DisconnectDetector::of(&stream)?, CancelFlag::default(), QueryTasks::new());
+            (DisconnectDetector::from_socket(&stream)?, CancelFlag::default(), QueryTasks::new());
         let (threads, caller) = (
-            self.threads.clone(),
-            SessionConnection { link: MessageStream::new(stream), asking: Arc::default() },
+            self.runtime.clone(),
+            SessionConnection { stream: MessageStream::new(stream), read_flag: Arc::default() },
         );
-        let answer = work.clone().of(self.answer(caller, stop.clone(), work.clone()));
+        let answer = work.clone().of(self.handle_requests(caller, stop.clone(), work.clone()));
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
-            () = same.closed() => {}
+            () = same.wait_closed() => {}
             // The task ends only when the connection does.
             _closed = answer => {}
         }
@@ -101,44 +101,45 @@ impl QueryExecutor {
         same.close().await
     }
 
-    async fn answer(
+    async fn handle_requests(
         self,
         mut caller: SessionConnection,
         stop: CancelFlag,
         work: QueryTasks,
     ) -> io::Result<()> {
         let request: RunnerRequest<String, PlanRequest> =
-            runner_protocol::hear(&mut caller.link).await?;
+            runner_protocol::read_message(&mut caller.stream).await?;
         let mut rows = None;
         let first = async {
             match request {
                 RunnerRequest::Read(text) => {
-                    parsing::statements(&text).map(RunnerReply::Statements)
+                    parsing::parse_statements(&text).map(RunnerReply::Statements)
                 }
                 RunnerRequest::Plan(question) => {
-                    let (outline, planned) = self.plan(question, &mut caller, &stop).await?;
+                    let (outline, planned) = self.plan_query(question, &mut caller, &stop).await?;
                     rows = Some(planned);
                     Ok(RunnerReply::Planned(outline))
                 }
             }
         };
-        let mut reply = survive(first).await.unwrap_or_else(|error| RunnerReply::of(&error));
+        let mut reply =
+            catch_panic(first).await.unwrap_or_else(|error| RunnerReply::from_error(&error));
         loop {
-            reply.say(caller.link());
-            if tokio::time::timeout(AHEAD_MAX, caller.link.head()).await.is_err() {
+            reply.queue_reply(caller.stream_after_report());
+            if tokio::time::timeout(AHEAD_MAX, caller.stream.peek_header()).await.is_err() {
                 work.pause();
             }
-            let fetch = runner_protocol::hear(&mut caller.link).await?;
+            let fetch = runner_protocol::read_message(&mut caller.stream).await?;
             work.resume();
             let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
-            let sent = survive(send(rows, fetch, &mut caller)).await;
-            reply = sent.map_or_else(|error| RunnerReply::of(&error), RunnerReply::Sent);
+            let sent = catch_panic(send_rows(rows, fetch, &mut caller)).await;
+            reply = sent.map_or_else(|error| RunnerReply::from_error(&error), RunnerReply::Sent);
         }
     }
 
-    async fn state(&self, auditor: AuditorHeader) -> Result<SessionState> {
+    async fn session_state_for(&self, auditor: AuditorHeader) -> Result<SessionState> {
         let is_theirs = |(of, _): &(AuditorHeader, SessionState)| *of == auditor;
-        let known = self.known.lock().iter().find(|it| is_theirs(it)).map(|it| it.1.clone());
+        let known = self.state_cache.lock().iter().find(|it| is_theirs(it)).map(|it| it.1.clone());
         let state = match known {
             Some(state) => state,
             None => {
@@ -146,32 +147,32 @@ impl QueryExecutor {
                 self.engine.session_of(share, &auditor.scope).await?.state()
             }
         };
-        let mut known = self.known.lock();
+        let mut known = self.state_cache.lock();
         known.retain(|it| !is_theirs(it));
         known.push_front((auditor, state.clone()));
         known.truncate(KNOWN_MAX);
         Ok(state)
     }
 
-    async fn plan(
+    async fn plan_query(
         &self,
         question: PlanRequest,
         caller: &mut SessionConnection,
         stop: &CancelFlag,
     ) -> Result<(PlanSummary, ResultRows)> {
         let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
-        let Some((SessionCommand::Query(purpose), query)) = parsing::query(&text)? else {
+        let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
             return Err(pg_error(INTERNAL, "a runner received a statement that is not a query"));
         };
         let following = matches!(purpose, QueryPurpose::Answer)
-            .then(|| query_report::following(&query))
+            .then(|| query_report::detect_tail_query(&query))
             .flatten();
-        let mut state = self.state(auditor).await?;
+        let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(rows_at_once);
-        caller.asking = LakeReadFlag::of(config);
+        caller.read_flag = LakeReadFlag::of(config);
         stop.install(&mut state);
-        let parameters = parameters.into_iter().map(|given| read(given, &scene));
+        let parameters = parameters.into_iter().map(|given| decode_parameter(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
             writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
@@ -188,25 +189,28 @@ impl QueryExecutor {
             (planned.columns(), planned);
         let mut moment = None;
         if let SnapshotChoice::Pinned(before) = sees {
-            let mut snapshot = before.as_ref().map(snapshot_of).transpose()?;
+            let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
             plan = at_one_moment(plan, &mut snapshot)?.data;
-            moment = snapshot.filter(|_| before.is_none()).map(|it| moment_of(&it)).transpose()?;
+            moment = snapshot
+                .filter(|_| before.is_none())
+                .map(|it| serialize_snapshot(&it))
+                .transpose()?;
         }
         let rows = ResultRows::new(columns.clone(), plan, state);
         Ok((PlanSummary { columns, parameters, changes, settings, moment, following }, rows))
     }
 }
 
-fn moment_of(snapshot: &LakeSnapshot) -> Result<SerializedSnapshot> {
+fn serialize_snapshot(snapshot: &LakeSnapshot) -> Result<SerializedSnapshot> {
     serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived)).map_err(external)
 }
 
-fn snapshot_of(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
+fn deserialize_snapshot(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
     let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
     Ok(Arc::new(LakeSnapshot { files: Arc::new(files), derived }))
 }
 
-fn read(
+fn decode_parameter(
     RawParameter { kind, bytes, is_binary }: RawParameter,
     scene: &StatementContext,
 ) -> Result<QueryParameter> {
@@ -222,26 +226,26 @@ fn read(
 }
 
 /// Sends the requested rows and returns their number.
-async fn send(
+async fn send_rows(
     rows: &mut ResultRows,
     fetch: FetchRequest,
     caller: &mut SessionConnection,
 ) -> Result<u64> {
     let FetchRequest { most, shape, zone } = fetch;
     if let RowEncoding::Copy(style) = &shape {
-        return copy_out::send(rows, style, zone, caller).await;
+        return copy_out::send_rows(rows, style, zone, caller).await;
     }
     let (mut count, mut body) = (0, BytesMut::new());
     while most != Some(count)
-        && let Some(row) = rows.next(zone, caller).await?
+        && let Some(row) = rows.next_row(zone, caller).await?
     {
         count += 1;
         if let RowEncoding::Rows(formats) = &shape {
             body.clear();
-            rows.write(row, formats, &mut body)?;
-            caller.link().say_bytes(ROW, &body);
-            caller.link().drain().await?;
+            rows.write_data_row(row, formats, &mut body)?;
+            caller.stream_after_report().queue_raw(ROW, &body);
+            caller.stream_after_report().flush_if_full().await?;
         }
     }
-    rows.park().map(|()| count)
+    rows.reserve_idle_batch().map(|()| count)
 }

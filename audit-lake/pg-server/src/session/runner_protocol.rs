@@ -119,19 +119,19 @@ pub(super) enum RunnerReply {
 }
 
 impl RunnerReply {
-    pub(super) fn of(error: &DataFusionError) -> Self {
+    pub(super) fn from_error(error: &DataFusionError) -> Self {
         let PgError { state, mut text } = PgError::from_datafusion(error);
         text.truncate(text.floor_char_boundary(ERROR_BYTES_MAX));
         Self::Failed(state.0.to_owned(), text)
     }
 
     /// Queues the reply, or an error if the reply is too long.
-    pub(super) fn say(&self, link: &mut MessageStream) {
+    pub(super) fn queue_reply(&self, link: &mut MessageStream) {
         match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
-            Some(said) => link.say_bytes(OURS, &said),
-            None => say(
+            Some(said) => link.queue_raw(OURS, &said),
+            None => queue_message(
                 link,
-                &Self::of(&pg_error(
+                &Self::from_error(&pg_error(
                     TOO_LARGE,
                     "the statement contains too many settings or names; split it into smaller statements",
                 )),
@@ -141,7 +141,7 @@ impl RunnerReply {
 }
 
 /// Rebuilds the error from a [`RunnerReply::Failed`].
-pub(super) fn failure(state: String, text: String) -> DataFusionError {
+pub(super) fn rebuild_error(state: String, text: String) -> DataFusionError {
     // The leak is bounded by the number of SQLSTATEs in the program.
     static KNOWN: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let mut known = KNOWN.lock();
@@ -150,19 +150,19 @@ pub(super) fn failure(state: String, text: String) -> DataFusionError {
     pg_error(SqlState(state), text)
 }
 
-pub(super) fn say(link: &mut MessageStream, message: &impl Serialize) {
+pub(super) fn queue_message(link: &mut MessageStream, message: &impl Serialize) {
     // Serialization cannot fail, because all map keys are strings.
-    link.say_bytes(OURS, &serde_json::to_vec(message).unwrap_or_default());
+    link.queue_raw(OURS, &serde_json::to_vec(message).unwrap_or_default());
 }
 
-pub(super) async fn hear<T: DeserializeOwned>(link: &mut MessageStream) -> io::Result<T> {
-    Ok(serde_json::from_slice(&link.next().await?.1)?)
+pub(super) async fn read_message<T: DeserializeOwned>(link: &mut MessageStream) -> io::Result<T> {
+    Ok(serde_json::from_slice(&link.next_message().await?.1)?)
 }
 
 impl PlanRequest {
     /// Returns the approximate memory that a session uses for the query and its audit report, in
     /// bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let values = self
             .parameters
             .iter()
@@ -179,7 +179,7 @@ impl PlanRequest {
 
 impl PlanSummary {
     /// Returns the approximate memory that a session retains from this result, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let change = |it: &SettingChange| {
             size_of_val(it) + it.name.len() + it.value.as_ref().map_or(0, String::len)
         };

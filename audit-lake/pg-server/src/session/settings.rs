@@ -85,20 +85,20 @@ const ALL: [(&str, &str, SettingRule, bool); 34] = [
     ("transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), false),
 ];
 
-fn known(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
+fn find_definition(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
     ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
 }
 
 /// Returns a setting's name in PostgreSQL's canonical spelling.
-pub(super) fn spelled(name: &str) -> &str {
-    known(name).map_or(name, |(name, ..)| name)
+pub(super) fn canonical_name(name: &str) -> &str {
+    find_definition(name).map_or(name, |(name, ..)| name)
 }
 
-/// The settings that were set, keyed by their [`spelled`] names.
+/// The settings that were set, keyed by their [`canonical_name`] names.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SessionSettings {
     /// The values from the startup message, which `RESET` restores.
-    first: BTreeMap<String, String>,
+    startup: BTreeMap<String, String>,
     session: BTreeMap<String, String>,
     /// The values that last until the transaction ends.
     local: BTreeMap<String, String>,
@@ -118,7 +118,7 @@ impl SessionSettings {
             options.chain(said.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         {
             match (
-                known(name),
+                find_definition(name),
                 settings.set(&SettingChange {
                     name: name.to_owned(),
                     value: Some(value.to_owned()),
@@ -128,7 +128,7 @@ impl SessionSettings {
                 (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => {
                     return Err(error);
                 }
-                _ => settings.first = settings.session.clone(),
+                _ => settings.startup = settings.session.clone(),
             }
         }
         Ok(settings)
@@ -138,7 +138,7 @@ impl SessionSettings {
         match self.local.get(name).or(self.session.get(name)) {
             Some(value) => value,
             None if name == "transaction_isolation" => self.get("default_transaction_isolation"),
-            None => known(name).map_or("", |(_, default, ..)| default),
+            None => find_definition(name).map_or("", |(_, default, ..)| default),
         }
     }
 
@@ -156,15 +156,15 @@ impl SessionSettings {
     }
 
     /// Returns the approximate size of a copy in bytes, including shadowed values.
-    pub(super) fn bytes(&self) -> usize {
-        let Self { first, session, local } = self;
+    pub(super) fn size_bytes(&self) -> usize {
+        let Self { startup: first, session, local } = self;
         let all = [first, session, local].into_iter().flatten();
         size_of::<Self>()
             + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
     }
 
     /// Returns the settings that are reported to clients with `ParameterStatus`.
-    pub(super) fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    pub(super) fn reported_settings(&self) -> impl Iterator<Item = (&'static str, &str)> {
         ALL.into_iter()
             .filter(|(.., is_reported)| *is_reported)
             .map(|(name, ..)| (name, self.get(name)))
@@ -175,17 +175,19 @@ impl SessionSettings {
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        milliseconds(self.get("statement_timeout")).filter(|ms| *ms > 0).map(Duration::from_millis)
+        parse_duration_ms(self.get("statement_timeout"))
+            .filter(|ms| *ms > 0)
+            .map(Duration::from_millis)
     }
 
     /// Returns true if all statements of a transaction see the same snapshot.
-    pub(super) fn is_repeatable(&self) -> bool {
+    pub(super) fn is_repeatable_read(&self) -> bool {
         LEVELS[2..].contains(&self.get("transaction_isolation"))
     }
 
     pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
-        let name = spelled(&change.name.to_lowercase()).to_owned();
-        let (default, rule) = match known(&name) {
+        let name = canonical_name(&change.name.to_lowercase()).to_owned();
+        let (default, rule) = match find_definition(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
                 return Err(pg_error(
@@ -207,9 +209,9 @@ impl SessionSettings {
         let value = change
             .value
             .as_deref()
-            .or(self.first.get(&name).map(String::as_str))
+            .or(self.startup.get(&name).map(String::as_str))
             .unwrap_or(default);
-        let is_one_more = known(&name).is_none()
+        let is_one_more = find_definition(&name).is_none()
             && self.session.len().max(self.local.len()) > ALL.len() + OWN_MAX;
         if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
             return Err(pg_error(
@@ -219,7 +221,7 @@ impl SessionSettings {
                 ),
             ));
         }
-        let value = checked(&name, value, default, rule)?;
+        let value = validate_value(&name, value, default, rule)?;
         if change.is_local || name == "transaction_isolation" {
             self.local.insert(name, value);
         } else {
@@ -230,7 +232,7 @@ impl SessionSettings {
     }
 
     pub(super) fn reset(&mut self) {
-        self.session = self.first.clone();
+        self.session = self.startup.clone();
         self.local.retain(|name, _| name == "transaction_isolation");
     }
 
@@ -241,7 +243,7 @@ impl SessionSettings {
 }
 
 /// Validates a value and returns it as `SHOW` prints it.
-fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
+fn validate_value(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
     let invalid = |hint: &str| {
         pg_error(
             INVALID_VALUE,
@@ -271,9 +273,11 @@ fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<
             .map(str::to_owned)
             .ok_or_else(|| invalid(&format!("one of: {}", all.join(", ")))),
         SettingRule::Any => Ok(value.to_owned()),
-        SettingRule::Zone => zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'")),
+        SettingRule::Zone => {
+            normalize_time_zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'"))
+        }
         SettingRule::Time => {
-            let ms = milliseconds(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
+            let ms = parse_duration_ms(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
             let whole =
                 UNITS.iter().find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
             Ok(whole.map_or_else(
@@ -285,7 +289,7 @@ fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<
 }
 
 /// Normalizes a `TimeZone` value. A number is an offset in hours ahead of UTC.
-fn zone(said: &str) -> Option<String> {
+fn normalize_time_zone(said: &str) -> Option<String> {
     if let Ok(hours) = said.parse::<f64>() {
         let ahead = Some(hours)
             .filter(|hours| hours.abs() < 16.0)
@@ -309,7 +313,7 @@ fn zone(said: &str) -> Option<String> {
 }
 
 /// Parses a duration into whole milliseconds. A non-zero duration gives at least 1.
-fn milliseconds(said: &str) -> Option<u64> {
+fn parse_duration_ms(said: &str) -> Option<u64> {
     let number = said.trim().trim_end_matches(char::is_alphabetic);
     let (_, length) =
         UNITS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
@@ -323,9 +327,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_postgresql_reads_them() {
+    fn durations_are_parsed_like_postgresql() {
         let said = ["300", "1.5s", "2 min", "1h", "10us", "0", "soon", "-1", "1 S"];
         let read = [300, 1_500, 120_000, 3_600_000, 1, 0].map(Some).into_iter().chain([None; 3]);
-        assert_eq!(said.map(milliseconds).to_vec(), read.collect::<Vec<_>>());
+        assert_eq!(said.map(parse_duration_ms).to_vec(), read.collect::<Vec<_>>());
     }
 }

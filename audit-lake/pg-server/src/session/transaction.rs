@@ -21,13 +21,13 @@ pub(super) struct Transaction {
     /// `Idle` means an implicit transaction, not started by `BEGIN`.
     pub(super) status: TransactionStatus,
     /// True if the transaction covers a query string with several statements.
-    pub(super) is_of_several: bool,
+    pub(super) is_multi_statement: bool,
     /// The start time, in microseconds since the Unix epoch.
-    pub(super) began: i64,
+    pub(super) started_at: i64,
     /// The first statement's snapshot, if the isolation level makes all statements share it.
     pub(super) snapshot: Option<SerializedSnapshot>,
     /// The settings that a rollback restores.
-    pub(super) before: SessionSettings,
+    pub(super) initial_settings: SessionSettings,
     savepoints: Vec<(String, (SessionSettings, RetainedMemory))>,
 }
 
@@ -35,10 +35,10 @@ impl Transaction {
     pub(super) fn new(settings: &SessionSettings, now: i64) -> Self {
         Self {
             status: TransactionStatus::Idle,
-            is_of_several: false,
-            began: now,
+            is_multi_statement: false,
+            started_at: now,
             snapshot: None,
-            before: settings.clone(),
+            initial_settings: settings.clone(),
             savepoints: Vec::new(),
         }
     }
@@ -48,7 +48,7 @@ impl Transaction {
     }
 
     /// Refuses `what` outside a transaction block.
-    pub(super) fn needed_for(&self, what: &str) -> Result<()> {
+    pub(super) fn require_block(&self, what: &str) -> Result<()> {
         if self.is_block() {
             Ok(())
         } else {
@@ -59,12 +59,12 @@ impl Transaction {
         }
     }
 
-    pub(super) fn save(
+    pub(super) fn add_savepoint(
         &mut self,
         name: &str,
         settings: (SessionSettings, RetainedMemory),
     ) -> Result<()> {
-        self.needed_for("SAVEPOINT")?;
+        self.require_block("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(pg_error(
                 TOO_LARGE,
@@ -75,22 +75,22 @@ impl Transaction {
         Ok(())
     }
 
-    fn find(&self, name: &str) -> Result<usize> {
-        self.needed_for("a savepoint")?;
+    fn savepoint_index(&self, name: &str) -> Result<usize> {
+        self.require_block("a savepoint")?;
         let found = self.savepoints.iter().rposition(|(its, _)| its == name);
         found.ok_or_else(|| {
             pg_error(SqlState("3B001"), format!("savepoint {} does not exist", quote_value(name)))
         })
     }
 
-    pub(super) fn release(&mut self, name: &str) -> Result<()> {
-        self.find(name).map(|at| self.savepoints.truncate(at))
+    pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
+        self.savepoint_index(name).map(|at| self.savepoints.truncate(at))
     }
 
     /// Rolls back to a savepoint, which also clears a failed state. Returns the settings saved with
     /// it.
     pub(super) fn roll_back_to(&mut self, name: &str) -> Result<SessionSettings> {
-        let at = self.find(name)?;
+        let at = self.savepoint_index(name)?;
         self.savepoints.truncate(at + 1);
         self.status = TransactionStatus::Transaction;
         Ok(self.savepoints[at].1.0.clone())

@@ -37,7 +37,7 @@ fn the_process_for_sql() {
     }
     // A test that fails shows why a worker or a runner was given up.
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    let runtime = sql_process::prepare(&mut tokio::runtime::Builder::new_multi_thread())
+    let runtime = sql_process::configure_runtime(&mut tokio::runtime::Builder::new_multi_thread())
         .enable_all()
         .build()
         .expect("a runtime");
