@@ -220,7 +220,7 @@ impl RunningLake {
         // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
             self.spawn(WorkerRoster::follow(team, &self.follower, move |roster| match &here {
-                Some(workers) => workers.set(roster),
+                Some(workers) => workers.set_roster(roster),
                 None => drop(rosters.send_replace(roster)),
             }));
         }

@@ -169,12 +169,12 @@ impl Lake {
             Some(served) => SourceCache::new(served.clone()),
             // Earlier versions did not record the environments in the log, so scan the records
             // once.
-            None => SourceCache::unsaid(engine.served().await?),
+            None => SourceCache::unsaid(engine.scan_source_environments().await?),
         };
         let status = shared.status();
         let received = match status.unsealed_records {
             0 => None,
-            _ => engine.received(status.records).await?,
+            _ => engine.last_receive_time(status.records).await?,
         };
         let (now, uptime) = (clock(), config.uptime.clone());
         let sealed = shared.checkpoint().map(|last| last.at);

@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use writ_audit::keys::PublicKey;
-use writ_lake_query::memory::resource_ledger::reach;
+use writ_lake_query::memory::resource_ledger::proc_fd_path;
 use writ_lake_query::workers::WorkerRoster;
 
 /// The temporary name of a socket while it is being bound.
@@ -59,7 +59,7 @@ impl UnlinkedSocket {
         // A socket address is limited to 108 bytes. Going through the directory's descriptor allows
         // a path of any length.
         let directory = open(directory, OFlags::DIRECTORY)?;
-        let path = reach(&directory).join(SOCKET);
+        let path = proc_fd_path(&directory).join(SOCKET);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // Left by a process that was killed just here.
@@ -72,7 +72,7 @@ impl UnlinkedSocket {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
-        UnixStream::connect(reach(&self.0)).await
+        UnixStream::connect(proc_fd_path(&self.0)).await
     }
 }
 

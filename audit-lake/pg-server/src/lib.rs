@@ -242,7 +242,7 @@ async fn run_session(
     let principal = identity.token.principal();
     let responsible = identity.principal_chain().last().unwrap_or(principal);
     let admission = &ports.usage.admission;
-    let _place = match admission.admit_session(responsible, identity.scope.is_of_an_auditor()) {
+    let _place = match admission.admit_session(responsible, identity.scope.is_auditor()) {
         Ok(place) => place,
         Err(refusal) => return Err(login::send_refusal(&mut client, &refusal, ports).await),
     };

@@ -184,7 +184,7 @@ impl RunnerPool {
             let spill = self.spill.join(at.to_string());
             // On a full disk, the runner can still answer queries that fit in memory.
             let _none = private_directory(&spill);
-            let account = (LEDGER_VARIABLE, self.ledger.name(at));
+            let account = (LEDGER_VARIABLE, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
             let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
             let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
@@ -252,7 +252,7 @@ impl RunnerPool {
         }
         for (at, place) in self.slots.lock().iter().enumerate() {
             if let Some(place) = place
-                && self.ledger.of(at, SharedResource::Disk) > 0
+                && self.ledger.slot_usage(at, SharedResource::Disk) > 0
             {
                 place.kill(KillReason::DiskFull);
             }
@@ -264,17 +264,18 @@ impl RunnerPool {
     fn enforce_memory_limit(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
         let places = self.slots.lock();
         let alive = places.iter().flatten().filter(|place| place.is_alive());
-        let mut sizes: Vec<_> =
-            alive.map(|it| (resident_memory::of(it.runner.id).unwrap_or_default(), it)).collect();
+        let mut sizes: Vec<_> = alive
+            .map(|it| (resident_memory::resident_bytes(it.runner.id).unwrap_or_default(), it))
+            .collect();
         sizes.sort_by_key(|(bytes, _)| *bytes);
-        let here = resident_memory::of(std::process::id()).unwrap_or_default()
+        let here = resident_memory::resident_bytes(std::process::id()).unwrap_or_default()
             + sizes.iter().map(|it| it.0).sum::<u64>();
         account.set(SharedResource::Resident, here);
-        let mut all = match account.place() {
+        let mut all = match account.index() {
             OF_AUDITORS => here,
             _ => {
                 here + account
-                    .of_others(SharedResource::Resident)
+                    .others_usage(SharedResource::Resident)
                     .saturating_sub(BESIDE_AUDITORS_BYTES)
             }
         };
@@ -288,7 +289,7 @@ impl RunnerPool {
         for (at, (own, place)) in sizes.iter().enumerate() {
             let is_largest = at + 1 == sizes.len();
             *place.runner.sizes.lock() =
-                ResidentSizes { own: *own, all: if is_largest { all } else { 0 } };
+                ResidentSizes { runner: *own, total: if is_largest { all } else { 0 } };
         }
         match sizes.last().filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > GROWN_BYTES_MIN)
         {
@@ -344,11 +345,11 @@ impl RunnerLease {
     /// Kills the runner after the grace period for the leftover work of a statement that has just
     /// ended. `is_urgent` returns true once the statement was cancelled.
     pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
-        let (ended, before) = (Instant::now(), resident_memory::busy(self.runner.id));
+        let (ended, before) = (Instant::now(), resident_memory::cpu_time(self.runner.id));
         tokio::time::sleep(GRACE).await;
         while ended.elapsed() < GRACE_WITHOUT_WORK {
             let worked =
-                resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
+                resident_memory::cpu_time(self.runner.id).zip(before).map(|(now, then)| now - then);
             let is_alone = self.with_slot(|place| place.people.values().sum::<usize>() == 1);
             if worked.is_none_or(|worked| worked >= WORKED_MIN)
                 && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)

@@ -54,7 +54,7 @@ pub struct SessionConnector {
 impl SessionConnector {
     /// Opens a connection for a new session with this scope.
     pub(crate) async fn connect(&self, scope: &ReadScope) -> io::Result<UnixStream> {
-        if scope.is_of_an_auditor() {
+        if scope.is_auditor() {
             return self.auditors.connect().await;
         }
         self.others_connected.cancel();
@@ -138,7 +138,7 @@ impl SqlHost {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
-            let launch = ProcessLauncher { program, tables, key: engine.key() };
+            let launch = ProcessLauncher { program, tables, key: engine.public_key() };
             let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
             let supervisor = ProcessSupervisor { launcher: launch, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
@@ -213,7 +213,7 @@ impl ProcessSupervisor {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => private_directory(&self.spill)?,
         }
-        let account = (SESSIONS_VARIABLE, self.ledger.0.name(self.ledger.1));
+        let account = (SESSIONS_VARIABLE, self.ledger.0.slot_name(self.ledger.1));
         self.launcher
             .start(self.listener.try_clone()?, &self.spill, account)?
             .run(roster, stop)

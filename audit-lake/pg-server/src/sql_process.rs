@@ -124,13 +124,16 @@ async fn run_queries(
     account: Arc<LedgerSlot>,
 ) -> Result<(), LakeError> {
     let (follower, workers) = (Arc::new(follower), Arc::new(WorkerPool::default()));
-    let shares = QueryMemoryPool::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
-    let engine = SqlEngine::sharing(Arc::<LogFollower>::clone(&follower), shares)?;
+    let shares = QueryMemoryPool::with_ledger(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
+    let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), shares)?;
     let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
     let share_the_disk = move || {
-        account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)))
+        account.set(
+            SharedResource::Disk,
+            spill.update_disk_limit(account.others_usage(SharedResource::Disk)),
+        )
     };
-    start_watchdog(move |roster| workers.set(roster), share_the_disk)
+    start_watchdog(move |roster| workers.set_roster(roster), share_the_disk)
         .map_err(LakeError::SqlProcess)?;
     // Warm up: the first session is slow to create.
     drop(engine.session().await?);
@@ -187,7 +190,7 @@ impl RuntimeHeartbeat {
 
     /// Exits if this process is too large, or has no thread left for other sessions.
     fn exit_if_unhealthy(&self) {
-        if resident_memory::of(std::process::id())
+        if resident_memory::resident_bytes(std::process::id())
             .is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
         {
             tracing::error!("SQL sessions exceeded the memory limit; exiting");

@@ -22,10 +22,10 @@ pub(crate) fn register(context: &SessionContext) {
 
 /// Returns every function that a plan may call: those registered in sessions, and those that appear
 /// only in plans.
-pub fn all() -> Vec<Arc<ScalarUDF>> {
+pub fn all_udfs() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
     register(&context);
-    let of_plans = [leaf(), without_place(), ocsf()]
+    let of_plans = [leaf_hash_udf(), redact_location_udf(), ocsf_event_udf()]
         .map(Arc::new)
         .into_iter()
         .chain(DispatchUdf::plain_and_growing());
@@ -33,7 +33,7 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
 }
 
 /// Returns a function that computes a record's leaf hash in the lake's Merkle tree.
-pub(crate) fn leaf() -> ScalarUDF {
+pub(crate) fn leaf_hash_udf() -> ScalarUDF {
     let leaves = |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
         let [records] = &arrays[..] else {
@@ -48,7 +48,7 @@ pub(crate) fn leaf() -> ScalarUDF {
 }
 
 /// Returns a function that redacts a database's location from an event payload.
-pub(crate) fn without_place() -> ScalarUDF {
+pub(crate) fn redact_location_udf() -> ScalarUDF {
     let shown = |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
         let [payloads] = &arrays[..] else {
@@ -66,12 +66,12 @@ pub(crate) fn without_place() -> ScalarUDF {
 /// Returns an expression that renders a row of `ocsf_datastore_activity` as the OCSF event that
 /// streams send.
 pub(crate) fn ocsf_event() -> Expr {
-    let texts = of_an_event().map(|(_, value)| cast(value, DataType::Utf8));
-    ocsf().call(texts.collect())
+    let texts = ocsf_event_inputs().map(|(_, value)| cast(value, DataType::Utf8));
+    ocsf_event_udf().call(texts.collect())
 }
 
 /// Returns the named inputs of an OCSF event.
-fn of_an_event() -> impl Iterator<Item = (&'static str, Expr)> {
+fn ocsf_event_inputs() -> impl Iterator<Item = (&'static str, Expr)> {
     let millis = cast(ident("time"), DataType::Int64) / lit(1_000_i64);
     let cut = |name| {
         (
@@ -88,8 +88,8 @@ fn of_an_event() -> impl Iterator<Item = (&'static str, Expr)> {
         .chain(ocsf::cut_columns().map(cut))
 }
 
-fn ocsf() -> ScalarUDF {
-    let names: Vec<_> = of_an_event().map(|(name, _)| name).collect();
+fn ocsf_event_udf() -> ScalarUDF {
+    let names: Vec<_> = ocsf_event_inputs().map(|(name, _)| name).collect();
     let texts = vec![DataType::Utf8; names.len()];
     let events = move |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;

@@ -1,4 +1,4 @@
-//! The `retirement` and `erasures` tables, which expose the lake's signed proofs for deleted data.
+//! The `retirement` and `erasure_rows` tables, which expose the lake's signed proofs for deleted data.
 //!
 //! They let verifiers other than `writ audit verify` check the remaining records against the
 //! checkpoints. Both are empty until something is deleted.
@@ -38,7 +38,7 @@ struct ProofRow {
 
 type ProofLoader = fn(&dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError>;
 
-fn retirement(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
+fn retirement_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |signed: SignedRetirement| ProofRow {
         at: signed.content.at,
         records: MerkleFrontier::from_bytes(&signed.content.frontier).ok().map(|tree| tree.size()),
@@ -48,7 +48,7 @@ fn retirement(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreEr
     Ok(lake.retired()?.into_iter().map(proof).collect())
 }
 
-fn erasures(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
+fn erasure_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |erasure: SignedErasure| ProofRow {
         at: erasure.order.at,
         records: Some(erasure.order.found),
@@ -62,7 +62,7 @@ fn erasures(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreErro
 struct ProofsPartition {
     lake: Arc<dyn LakeView>,
     schema: SchemaRef,
-    read: ProofLoader,
+    loader: ProofLoader,
 }
 
 /// Returns both tables with their names. Each scan reads the current proofs.
@@ -77,19 +77,20 @@ pub(crate) fn tables(
         Field::new("proof", DataType::Utf8, true),
     ]));
     let table = |(name, read): (&'static str, ProofLoader)| {
-        let stream = ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), read };
+        let stream =
+            ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), loader: read };
         let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
         Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
     };
-    [("retirement", retirement as ProofLoader), ("erasures", erasures)]
+    [("retirement", retirement_rows as ProofLoader), ("erasures", erasure_rows)]
         .into_iter()
         .map(table)
         .collect()
 }
 
 impl ProofsPartition {
-    fn batch(&self) -> Result<RecordBatch> {
-        let all = (self.read)(&*self.lake).map_err(from_store)?;
+    fn load_batch(&self) -> Result<RecordBatch> {
+        let all = (self.loader)(&*self.lake).map_err(from_store)?;
         let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
         let sizes: Int64Array = all.iter().map(|one| one.records.map(bigint)).collect();
         let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();
@@ -110,7 +111,7 @@ impl PartitionStream for ProofsPartition {
     }
 
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let batches = futures::stream::iter([self.batch()]);
+        let batches = futures::stream::iter([self.load_batch()]);
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches))
     }
 }

@@ -48,13 +48,13 @@ pub(crate) fn register_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
     for (url, directory) in [(RECORDS_URL, table::DIRECTORY), (DERIVED_URL, derived::DIRECTORY)] {
         // If the directory is missing, nothing refers to its files.
         if let Ok(store) = LocalFileSystem::new_with_prefix(lake.join(directory)) {
-            register(runtime, url, Arc::new(store))?;
+            register_store(runtime, url, Arc::new(store))?;
         }
     }
     Ok(())
 }
 
-fn register(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Result<()> {
+fn register_store(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Result<()> {
     let url = url::Url::parse(url).map_err(|error| DataFusionError::External(error.into()))?;
     runtime.register_object_store(&url, store);
     Ok(())
@@ -78,24 +78,24 @@ struct SelectedFiles {
     url: &'static str,
     files: Vec<ScanFile>,
     /// The wanted lake indexes, if the files also contain other records.
-    within: Option<Range<u64>>,
+    index_range: Option<Range<u64>>,
 }
 
 impl RowSubset {
     /// Returns the files to scan, skipping those whose rows are all before lake index `least`.
-    fn of(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
-        let records = |range| SelectedFiles::records(&snapshot.files, range, least);
+    fn select_files(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
+        let records = |range| SelectedFiles::from_records(&snapshot.files, range, least);
         match self {
             Self::Records => records(0..u64::MAX),
             Self::Recent => records(snapshot.derived.end()..u64::MAX),
             Self::Range(range) => records(range.clone()),
-            Self::Derived(table) => SelectedFiles::derived(&snapshot.derived, *table, least),
+            Self::Derived(table) => SelectedFiles::from_derived(&snapshot.derived, *table, least),
         }
     }
 }
 
 /// Returns the lowest lake index that can satisfy `filters`.
-fn least_index(filters: &[Expr]) -> u64 {
+fn min_lake_index(filters: &[Expr]) -> u64 {
     let least = |filter: &Expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
         let (Expr::Column(column), Expr::Literal(ScalarValue::Int64(Some(value)), _)) =
@@ -114,7 +114,7 @@ fn least_index(filters: &[Expr]) -> u64 {
 }
 
 impl SelectedFiles {
-    fn records(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
+    fn from_records(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
         let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
         let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
         let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
@@ -122,23 +122,23 @@ impl SelectedFiles {
             path: file.path.clone(),
             size_bytes: file.size_bytes,
             rows: file.count,
-            long: file.long,
+            long_values: file.long,
             columns: columns::count_of(file.schema),
         };
         let files = files.into_iter().map(scanned).collect();
-        Self { url: RECORDS_URL, files, within: (!is_whole).then_some(range) }
+        Self { url: RECORDS_URL, files, index_range: (!is_whole).then_some(range) }
     }
 
-    fn derived(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
+    fn from_derived(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
         let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
         let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
             path: path.clone(),
             size_bytes,
             rows,
-            long,
+            long_values: long,
             columns: usize::MAX,
         };
-        Self { url: DERIVED_URL, files: files.map(scanned).collect(), within: None }
+        Self { url: DERIVED_URL, files: files.map(scanned).collect(), index_range: None }
     }
 }
 
@@ -154,37 +154,43 @@ enum ReadPoint {
 /// A table provider over a subset of the lake's rows.
 #[derive(Debug, Clone)]
 pub(crate) struct LakeTableProvider {
-    seen: ReadPoint,
+    read_point: ReadPoint,
     selection: RowSubset,
     schema: SchemaRef,
 }
 
 impl LakeTableProvider {
     pub(crate) fn new(lake: Arc<dyn LakeView>, selection: RowSubset, schema: SchemaRef) -> Self {
-        Self { seen: ReadPoint::Now(lake), selection, schema }
+        Self { read_point: ReadPoint::Now(lake), selection, schema }
     }
 
     /// Creates a table over a fixed snapshot.
-    pub(crate) fn of(snapshot: Arc<LakeSnapshot>, selection: RowSubset, schema: SchemaRef) -> Self {
-        Self { seen: ReadPoint::At(snapshot), selection, schema }
+    pub(crate) fn from_snapshot(
+        snapshot: Arc<LakeSnapshot>,
+        selection: RowSubset,
+        schema: SchemaRef,
+    ) -> Self {
+        Self { read_point: ReadPoint::At(snapshot), selection, schema }
     }
 
     /// Returns the same table, pinned to `snapshot`.
-    pub(crate) fn at(&self, snapshot: Arc<LakeSnapshot>) -> Self {
-        Self { seen: ReadPoint::At(snapshot), ..self.clone() }
+    pub(crate) fn pinned_to(&self, snapshot: Arc<LakeSnapshot>) -> Self {
+        Self { read_point: ReadPoint::At(snapshot), ..self.clone() }
     }
 
-    fn selected(&self, filters: &[Expr]) -> Result<SelectedFiles> {
-        let least = least_index(filters);
-        Ok(match &self.seen {
-            ReadPoint::Now(lake) => self.selection.of(&lake.snapshot().map_err(from_store)?, least),
-            ReadPoint::At(snapshot) => self.selection.of(snapshot, least),
+    fn select_files(&self, filters: &[Expr]) -> Result<SelectedFiles> {
+        let least = min_lake_index(filters);
+        Ok(match &self.read_point {
+            ReadPoint::Now(lake) => {
+                self.selection.select_files(&lake.snapshot().map_err(from_store)?, least)
+            }
+            ReadPoint::At(snapshot) => self.selection.select_files(snapshot, least),
         })
     }
 
     /// Returns the sizes of the long values that a scan with this projection and these filters may
     /// read.
-    pub(crate) fn long_values(
+    pub(crate) fn long_value_sizes(
         &self,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
@@ -198,16 +204,16 @@ impl LakeTableProvider {
             return Ok(LongValueSizes::default());
         }
         Ok(self
-            .selected(filters)?
+            .select_files(filters)?
             .files
             .iter()
-            .map(|file| file.long)
+            .map(|file| file.long_values)
             .fold(LongValueSizes::default(), LongValueSizes::and))
     }
 
     /// Returns the lake, unless the table is pinned to a snapshot.
-    pub(crate) fn lake(&self) -> Option<&Arc<dyn LakeView>> {
-        match &self.seen {
+    pub(crate) fn unpinned_lake(&self) -> Option<&Arc<dyn LakeView>> {
+        match &self.read_point {
             ReadPoint::Now(lake) => Some(lake),
             ReadPoint::At(_) => None,
         }
@@ -238,8 +244,8 @@ impl TableProvider for LakeTableProvider {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        LakeReadFlag::note(state.config());
-        let SelectedFiles { url, files, within } = self.selected(filters)?;
+        LakeReadFlag::set_in_config(state.config());
+        let SelectedFiles { url, files, index_range: within } = self.select_files(filters)?;
         let wanted =
             projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         if files.is_empty() {
@@ -261,18 +267,18 @@ impl TableProvider for LakeTableProvider {
         };
         // If some files force a small batch size, the others can still be read in large batches.
         let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
-            return scan.of(state, &files);
+            return scan.build_plan(state, &files);
         };
-        let is_narrow = self.long_values(projection, filters)?.is_none();
+        let is_narrow = self.long_value_sizes(projection, filters)?.is_none();
         let (short, long): (Vec<_>, Vec<_>) = files
             .into_iter()
-            .partition(|file| is_narrow || file.long.rows_at_once() >= more.rows());
+            .partition(|file| is_narrow || file.long_values.rows_at_once() >= more.batch_size());
         let mut scans = Vec::new();
         if !short.is_empty() {
-            scans.push(BatchSizeOverride::clone(&more).wrap_plan(scan.of(state, &short)?));
+            scans.push(BatchSizeOverride::clone(&more).wrap_plan(scan.build_plan(state, &short)?));
         }
         if !long.is_empty() {
-            scans.push(scan.of(state, &long)?);
+            scans.push(scan.build_plan(state, &long)?);
         }
         UnionExec::try_new(scans)
     }
@@ -310,7 +316,7 @@ impl TableProvider for ViewAsTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        LakeReadFlag::note(state.config());
+        LakeReadFlag::set_in_config(state.config());
         self.0.scan(state, projection, filters, limit).await
     }
 }

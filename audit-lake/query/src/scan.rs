@@ -80,7 +80,7 @@ pub(crate) struct ScanFile {
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
     pub(crate) rows: u64,
-    pub(crate) long: LongValueSizes,
+    pub(crate) long_values: LongValueSizes,
     /// The number of the table's columns that the file has. Later versions added more.
     pub(crate) columns: usize,
 }
@@ -107,7 +107,7 @@ pub(crate) struct ForWorkers;
 ///
 /// They are never exact, so that DataFusion cannot answer a query from them. The byte size includes
 /// long values, so that a join does not build on the side that has them.
-pub(crate) fn statistics(
+pub(crate) fn estimate_statistics(
     schema: &Schema,
     read: &Schema,
     files: &[ScanFile],
@@ -118,7 +118,7 @@ pub(crate) fn statistics(
     };
     let (rows, columns) = (sum(|file| file.rows), read.fields());
     let has_texts = columns.iter().any(|column| may_be_long(column));
-    let long = if has_texts { sum(|file| file.long.bytes()) } else { 0 };
+    let long = if has_texts { sum(|file| file.long_values.bytes()) } else { 0 };
     let bytes = rows.saturating_mul(VALUE_BYTES * columns.len()).saturating_add(long);
     Statistics::new_unknown(schema)
         .with_num_rows(Precision::Inexact(rows))
@@ -126,7 +126,7 @@ pub(crate) fn statistics(
 }
 
 /// Returns the low-cardinality columns that `filter` only compares with constants.
-fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
+fn comparison_only_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
     let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
     columns.retain(|name| OF_FEW_VALUES.contains(name));
@@ -158,7 +158,7 @@ fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
 impl ScanRequest<'_> {
     /// Returns the columns to read: the projected ones, followed by those that only the filter
     /// needs.
-    fn read_columns(&self) -> Vec<usize> {
+    fn columns_to_read(&self) -> Vec<usize> {
         let used = self.filter.iter().flat_map(|filter| filter.column_refs());
         let used: BTreeSet<usize> =
             used.filter_map(|it| self.schema.index_of(&it.name).ok()).collect();
@@ -167,7 +167,7 @@ impl ScanRequest<'_> {
     }
 
     /// Returns the plan that runs this scan over `files`.
-    pub(crate) fn of(
+    pub(crate) fn build_plan(
         &self,
         state: &dyn Session,
         files: &[ScanFile],
@@ -175,8 +175,10 @@ impl ScanRequest<'_> {
         if state.config().get_extension::<ForWorkers>().is_none() {
             return Ok(Arc::new(ReadExec::new(self, state, files)?));
         }
-        let Some(filter) = self.filter else { return self.read(state, self.schema, files) };
-        let packed = only_compared(filter)?;
+        let Some(filter) = self.filter else {
+            return self.parquet_source_plan(state, self.schema, files);
+        };
+        let packed = comparison_only_columns(filter)?;
         let fields =
             self.schema.fields().iter().map(|field| match packed.contains(field.name().as_str()) {
                 true => Arc::new(Field::new_dictionary(
@@ -187,7 +189,11 @@ impl ScanRequest<'_> {
                 )),
                 false => Arc::clone(field),
             });
-        let all = self.read(state, &Arc::new(Schema::new(fields.collect::<Vec<_>>())), files)?;
+        let all = self.parquet_source_plan(
+            state,
+            &Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+            files,
+        )?;
         // Bypass the session, which would decode the dictionaries first.
         let schema = DFSchema::try_from(all.schema())?;
         let planning = PhysicalPlanningContext::default();
@@ -207,7 +213,7 @@ impl ScanRequest<'_> {
         Ok(Arc::new(ProjectionExec::try_new(wanted.collect::<Result<Vec<_>>>()?, Arc::new(kept))?))
     }
 
-    fn read(
+    fn parquet_source_plan(
         &self,
         state: &dyn Session,
         schema: &SchemaRef,
@@ -229,10 +235,10 @@ impl ScanRequest<'_> {
         // As many groups as there are cores to read them, each in the order of the files.
         let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let groups = files.chunks(each).map(|chunk| chunk.iter().map(file).collect());
-        let columns = self.read_columns();
+        let columns = self.columns_to_read();
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
             .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
-            .with_statistics(statistics(schema, &schema.project(&columns)?, files, 1))
+            .with_statistics(estimate_statistics(schema, &schema.project(&columns)?, files, 1))
             .with_projection_indices(Some(columns))?
             .with_limit(self.limit.filter(|_| self.filter.is_none()))
             .build();

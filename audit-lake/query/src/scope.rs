@@ -31,32 +31,36 @@ const APPROVERS: &str = "approved_by";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReadScope(Vec<PrincipalReach>);
 
-fn audits(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    is_among("environment", &reach.environments, table)
+fn audited_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    in_list_filter("environment", &reach.environments, table)
 }
 
 /// Returns a predicate for rows that the principal audits or that are its own.
 ///
 /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
 /// were shown, and a refused connection can name any database.
-fn knows(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    let Some(person) = reach.person.as_ref().filter(|_| says_who(table)) else {
-        return audits(reach, table);
+fn audited_or_own_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    let Some(person) = reach.person.as_ref().filter(|_| has_actor_column(table)) else {
+        return audited_rows_filter(reach, table);
     };
     // The list is comma-separated, and names contain no commas.
     let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
     let for_them = contains(list, lit(format!(",{person},")));
-    audits(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
+    audited_rows_filter(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
 }
 
 /// Returns a predicate for the rows that the principal may read.
-fn has(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    knows(reach, table).or(if says_who(table) { owns(reach, table) } else { lit(false) })
+fn readable_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+    audited_or_own_filter(reach, table).or(if has_actor_column(table) {
+        owned_databases_filter(reach, table)
+    } else {
+        lit(false)
+    })
 }
 
 /// Returns a predicate for the rows of the principal's databases. Another environment may have a
 /// database of the same name, with another owner.
-fn owns(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+fn owned_databases_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
     let mut by_environment: BTreeMap<Option<&str>, BTreeSet<String>> = BTreeMap::new();
     for database in &reach.databases {
         let (environment, name) =
@@ -64,25 +68,25 @@ fn owns(reach: &PrincipalReach, table: &DFSchema) -> Expr {
         by_environment.entry(environment).or_default().insert(name.to_owned());
     }
     let in_one = |(environment, names): (Option<&str>, BTreeSet<String>)| {
-        let is_there = |name: &str| is_among("environment", &[name.to_owned()].into(), table);
-        is_among("database", &names, table).and(environment.map_or(lit(true), is_there))
+        let is_there = |name: &str| in_list_filter("environment", &[name.to_owned()].into(), table);
+        in_list_filter("database", &names, table).and(environment.map_or(lit(true), is_there))
     };
     by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
 }
 
-fn words(reach: &PrincipalReach) -> String {
+fn describe_reach(reach: &PrincipalReach) -> String {
     let environments = reach.environments.iter().map(|name| format!("environment {name}"));
     let databases = reach.databases.iter().map(|name| format!("database {name}"));
     let all: Vec<String> = environments.chain(databases).chain(reach.person.clone()).collect();
     format!("of {}", all.join(" or "))
 }
 
-fn says_who(table: &DFSchema) -> bool {
+fn has_actor_column(table: &DFSchema) -> bool {
     table.has_column_with_unqualified_name("actor_user")
 }
 
 /// Returns `column IN (names)`, or false if the table has no such column.
-fn is_among(column: &str, names: &BTreeSet<String>, table: &DFSchema) -> Expr {
+fn in_list_filter(column: &str, names: &BTreeSet<String>, table: &DFSchema) -> Expr {
     if names.is_empty() || !table.has_column_with_unqualified_name(column) {
         return lit(false);
     }
@@ -110,18 +114,18 @@ impl ReadScope {
     }
 
     /// Returns true if the reader audits everything, or at least one environment.
-    pub fn is_of_an_auditor(&self) -> bool {
+    pub fn is_auditor(&self) -> bool {
         self.0.iter().all(|reach| !reach.environments.is_empty())
     }
 
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
-    pub fn words(&self) -> Option<String> {
-        self.0.iter().map(words).reduce(|one, other| format!("{one}, and also {other}"))
+    pub fn describe(&self) -> Option<String> {
+        self.0.iter().map(describe_reach).reduce(|one, other| format!("{one}, and also {other}"))
     }
 
     /// Restricts a table to the rows and values in this scope.
-    pub(crate) fn table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
+    pub(crate) fn restrict_table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
         if *self == Self::ALL {
             return Ok(Arc::new(ViewAsTable(table.into_view())));
         }
@@ -132,15 +136,15 @@ impl ReadScope {
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
         let shown = |name: &str| {
             let is_shown = match name {
-                OF_AUDITORS => of_all(audits),
-                REASON if is_of_requests => of_all(knows),
-                _ if QUOTES.contains(&name) => of_all(knows),
+                OF_AUDITORS => of_all(audited_rows_filter),
+                REASON if is_of_requests => of_all(audited_or_own_filter),
+                _ if QUOTES.contains(&name) => of_all(audited_or_own_filter),
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))
         };
         let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
-        let theirs = table.filter(of_all(has))?.select(columns?)?;
+        let theirs = table.filter(of_all(readable_rows_filter))?.select(columns?)?;
         Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))
     }
 }

@@ -66,7 +66,7 @@ const PG_CATALOG: &str = "pg_catalog";
 pub struct SqlEngine {
     lake: Arc<dyn LakeView>,
     runtime: Arc<RuntimeEnv>,
-    shares: Arc<QueryMemoryPool>,
+    memory: Arc<QueryMemoryPool>,
     spill: SpillManager,
     /// The session template of each scope in use. Each person has their own scope, so only the
     /// unrestricted template is kept permanently.
@@ -85,13 +85,13 @@ impl std::fmt::Debug for SessionTemplate {
 }
 
 /// Creates the DataFusion runtime for queries over the lake in `lake`.
-pub fn runtime(
+pub fn build_runtime(
     lake: &Path,
     shares: &Arc<QueryMemoryPool>,
     spill: SpillManager,
 ) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
-        .with_memory_pool(shares.of(OURSELVES))
+        .with_memory_pool(shares.share_for(OURSELVES))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
         .build_arc()?;
     register_stores(&runtime, lake)?;
@@ -101,14 +101,14 @@ pub fn runtime(
 impl SqlEngine {
     /// Creates an engine over `lake` with its own memory pool.
     pub fn new(lake: Arc<dyn LakeView>) -> Result<Self> {
-        Self::sharing(lake, QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX))
+        Self::with_memory_pool(lake, QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX))
     }
 
     /// Creates an engine whose queries take their memory from `shares`.
-    pub fn sharing(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
+    pub fn with_memory_pool(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
         let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
-        let runtime = runtime(lake.directory(), &shares, spill.clone())?;
-        Ok(Self { lake, runtime, shares, spill, templates, workers })
+        let runtime = build_runtime(lake.directory(), &shares, spill.clone())?;
+        Ok(Self { lake, runtime, memory: shares, spill, templates, workers })
     }
 
     /// Sets the workers. Must be called before any session is created.
@@ -127,22 +127,22 @@ impl SqlEngine {
     }
 
     /// Returns the lake's public checkpoint key.
-    pub fn key(&self) -> PublicKey {
+    pub fn public_key(&self) -> PublicKey {
         self.lake.key()
     }
 
     /// Returns the memory share of this person, which all of their sessions use together.
-    pub fn share(&self, person: &str) -> Arc<MemoryShare> {
-        self.shares.of(person)
+    pub fn memory_share(&self, person: &str) -> Arc<MemoryShare> {
+        self.memory.share_for(person)
     }
 
     /// Creates an isolated session with unrestricted access to all tables.
     pub async fn session(&self) -> Result<SessionContext> {
-        self.session_of(self.share(OURSELVES), &ReadScope::ALL).await
+        self.scoped_session(self.memory_share(OURSELVES), &ReadScope::ALL).await
     }
 
     /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
-    pub async fn session_of(
+    pub async fn scoped_session(
         &self,
         share: Arc<MemoryShare>,
         scope: &ReadScope,
@@ -152,7 +152,7 @@ impl SqlEngine {
             templates.retain(|of, held| *of == ReadScope::ALL || Arc::strong_count(held) > 1);
             Arc::clone(templates.entry(scope.clone()).or_default())
         };
-        let template = held.get_or_try_init(|| self.template(scope)).await?;
+        let template = held.get_or_try_init(|| self.session_template(scope)).await?;
         let runtime = RuntimeEnv { memory_pool: share, ..RuntimeEnv::clone(&self.runtime) };
         let state = SessionStateBuilder::new_from_existing(template.0.clone());
         let mut state = state.with_runtime_env(Arc::new(runtime)).build();
@@ -160,8 +160,8 @@ impl SqlEngine {
         Ok(SessionContext::new_with_state(state))
     }
 
-    async fn template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
-        let config = parquet_reader::config()
+    async fn session_template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
+        let config = parquet_reader::base_session_config()
             // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
             // tools rely on it.
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
@@ -175,23 +175,26 @@ impl SqlEngine {
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let records = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
+        let records =
+            context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
         // Include the leaves of redacted records too: a reader with all leaves can verify that none
         // is missing.
-        let leaf = internal_udfs::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
+        let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
-        context.register_table("records", scope.table(shown(records)?)?)?;
-        let checkpoints = context.read_table(checkpoints(Arc::clone(&self.lake))?)?;
-        context.register_table("checkpoints", scope.table(checkpoints)?)?;
+        context.register_table("records", scope.restrict_table(redact_records(records)?)?)?;
+        let checkpoints = context.read_table(checkpoints_table(Arc::clone(&self.lake))?)?;
+        context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
         for (name, proofs) in proof_tables::tables(&self.lake)? {
-            context.register_table(name, scope.table(context.read_table(proofs)?)?)?;
+            context.register_table(name, scope.restrict_table(context.read_table(proofs)?)?)?;
         }
-        context.register_table(EVENTS_TABLE, self.events().await?)?;
+        context.register_table(EVENTS_TABLE, self.events_table().await?)?;
         for (name, definition) in VIEWS {
             let view = match *name {
-                "statements" => self.with_derived(DerivedTable::Statements, definition).await?,
-                "access" => self.with_derived(DerivedTable::Access, definition).await?,
-                "sessions" => self.with_derived(DerivedTable::Sessions, definition).await?,
+                "statements" => {
+                    self.union_with_derived(DerivedTable::Statements, definition).await?
+                }
+                "access" => self.union_with_derived(DerivedTable::Access, definition).await?,
+                "sessions" => self.union_with_derived(DerivedTable::Sessions, definition).await?,
                 "ocsf_datastore_activity" => context
                     .sql(definition)
                     .await?
@@ -199,12 +202,16 @@ impl SqlEngine {
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");
-            let table = if is_of_others { ReadScope::ALL.table(view) } else { scope.table(view) };
+            let table = if is_of_others {
+                ReadScope::ALL.restrict_table(view)
+            } else {
+                scope.restrict_table(view)
+            };
             context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
         internal_udfs::register(&context);
-        describe(&context).await?;
+        register_pg_catalog(&context).await?;
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         if let Some(analyzer) = builder.analyzer() {
             analyzer.rules.insert(0, Arc::new(PinSnapshot));
@@ -220,36 +227,38 @@ impl SqlEngine {
     }
 
     /// Returns the union of a derived table and the same view over the newer records.
-    async fn with_derived(&self, table: DerivedTable, definition: &str) -> Result<DataFrame> {
-        let mut newer = vec![self.files(RowSubset::Recent, columns::schema())];
+    async fn union_with_derived(&self, table: DerivedTable, definition: &str) -> Result<DataFrame> {
+        let mut newer = vec![self.table_provider(RowSubset::Recent, columns::schema())];
         if matches!(table, DerivedTable::Statements | DerivedTable::Sessions) {
             // Open statements and sessions may have ended since.
-            newer.push(self.files(RowSubset::Derived(DerivedTable::Open), columns::schema()));
+            newer.push(
+                self.table_provider(RowSubset::Derived(DerivedTable::Open), columns::schema()),
+            );
         }
         // This session is used only for planning.
-        let context = crate::derive::over(&self.runtime, 1, newer)?;
+        let context = crate::derive::session_over_tables(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
         let schema = derived::plain(newer.schema().as_arrow());
-        let derived = context.read_table(self.files(RowSubset::Derived(table), schema))?;
+        let derived = context.read_table(self.table_provider(RowSubset::Derived(table), schema))?;
         derived.union(newer)
     }
 
     /// Returns the table behind the views of control events, approvals, gaps and refused
     /// connections.
-    async fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let events = self.with_derived(DerivedTable::Events, EVENTS).await?;
-        Ok(Arc::new(ViewAsTable(shown(events)?.into_view())))
+    async fn events_table(&self) -> Result<Arc<dyn TableProvider>> {
+        let events = self.union_with_derived(DerivedTable::Events, EVENTS).await?;
+        Ok(Arc::new(ViewAsTable(redact_records(events)?.into_view())))
     }
 
-    fn files(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
+    fn table_provider(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
         Arc::new(LakeTableProvider::new(Arc::clone(&self.lake), selection, schema))
     }
 
     /// Scans the records for the environments of each source.
-    pub async fn served(&self) -> Result<SourceEnvironments> {
-        let config = parquet_reader::config();
+    pub async fn scan_source_environments(&self) -> Result<SourceEnvironments> {
+        let config = parquet_reader::base_session_config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let all = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
+        let all = context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
         let names = all.select_columns(&["source", "environment"])?;
         let found = names.filter(col("environment").is_not_null())?.distinct()?.collect().await?;
         let mut served = SourceEnvironments::new();
@@ -265,11 +274,11 @@ impl SqlEngine {
 
     /// Returns the receive time of the last of the first `records` records, or `None` if it has
     /// none.
-    pub async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
+    pub async fn last_receive_time(&self, records: u64) -> Result<Option<Timestamp>> {
         let last = RowSubset::Range(records.saturating_sub(1)..records);
-        let config = parquet_reader::config();
+        let config = parquet_reader::base_session_config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let last = context.read_table(self.files(last, columns::schema()))?;
+        let last = context.read_table(self.table_provider(last, columns::schema()))?;
         let found = last.select_columns(&[columns::RECEIVED_COLUMN])?.collect().await?;
         let times = found.iter().map(|batch| as_timestamp_microsecond_array(batch.column(0)));
         let times = times.collect::<Result<Vec<_>>>()?;
@@ -304,7 +313,7 @@ impl SqlEngine {
 }
 
 /// Adds `pg_catalog`, which describes the session's tables.
-async fn describe(context: &SessionContext) -> Result<()> {
+async fn register_pg_catalog(context: &SessionContext) -> Result<()> {
     let database = context
         .catalog(DATABASE)
         .ok_or_else(|| DataFusionError::Internal("no catalog".to_owned()))?;
@@ -319,14 +328,16 @@ async fn describe(context: &SessionContext) -> Result<()> {
 
 /// Redacts database addresses and credentials from the records. Only administrators may see them,
 /// in `writ cluster events`. The files keep them, because the proofs depend on them.
-fn shown(records: DataFrame) -> Result<DataFrame> {
+fn redact_records(records: DataFrame) -> Result<DataFrame> {
     let names = records.schema().fields().iter().map(|field| field.name().clone());
     let instead = |name: &str, value: Expr| {
         let says_where = ident("event_kind").eq(lit(DATABASE_SET));
         when(says_where, value).otherwise(ident(name)).map(|shown| shown.alias(name))
     };
     let shown = names.map(|name| match name.as_str() {
-        "payload" => instead(&name, internal_udfs::without_place().call(vec![ident("payload")])),
+        "payload" => {
+            instead(&name, internal_udfs::redact_location_udf().call(vec![ident("payload")]))
+        }
         "record" => instead(&name, lit(ScalarValue::Binary(None))),
         _ => Ok(ident(name)),
     });
@@ -341,7 +352,7 @@ struct CheckpointsPartition {
     schema: SchemaRef,
 }
 
-fn checkpoints(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> {
+fn checkpoints_table(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> {
     let text = |name| Field::new(name, DataType::Utf8, true);
     let integer = |name| Field::new(name, DataType::Int64, true);
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
@@ -364,7 +375,7 @@ fn checkpoints(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> {
 }
 
 impl CheckpointsPartition {
-    fn batch(&self, all: &[CheckpointsTableRow]) -> Result<RecordBatch> {
+    fn to_batch(&self, all: &[CheckpointsTableRow]) -> Result<RecordBatch> {
         let text = |get: fn(&CheckpointsTableRow) -> Option<&str>| {
             Arc::new(all.iter().map(get).collect::<StringArray>())
         };
@@ -445,7 +456,7 @@ impl PartitionStream for CheckpointsPartition {
                 let shown = next
                     .map(|signed| signed.map(CheckpointsTableRow::from))
                     .collect::<Result<Vec<_>, _>>();
-                Some(shown.map_err(from_store).and_then(|shown| this.batch(&shown)))
+                Some(shown.map_err(from_store).and_then(|shown| this.to_batch(&shown)))
             }))
         };
         let batches: Box<dyn Iterator<Item = _> + Send> = match read() {
@@ -492,13 +503,13 @@ pub(crate) mod tests {
     }
 
     /// An engine over a lake without records.
-    pub(crate) fn empty() -> SqlEngine {
+    pub(crate) fn empty_engine() -> SqlEngine {
         SqlEngine::new(Arc::new(Empty)).expect("an engine")
     }
 
     #[tokio::test]
-    async fn sessions_share_their_catalog_and_leave_nothing() {
-        let engine = empty();
+    async fn sessions_share_one_catalog_that_is_freed_with_the_engine() {
+        let engine = empty_engine();
         let (one, two) =
             (engine.session().await.expect("one"), engine.session().await.expect("two"));
         let catalog = |session: &SessionContext| Arc::clone(session.state().catalog_list());
@@ -520,13 +531,13 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn what_spills_has_the_room_that_others_leave() {
+    async fn spilling_is_limited_to_the_disk_budget_that_others_leave() {
         let sorted =
             "SELECT md5(CAST(value AS TEXT)) AS t FROM generate_series(1, 400000) ORDER BY t";
         for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
             let memory = QueryMemoryPool::new(16 * 1024 * 1024);
-            let engine = SqlEngine::sharing(Arc::new(Empty), memory).expect("an engine");
-            engine.spill.beside(SPILL_BYTES_MAX - left);
+            let engine = SqlEngine::with_memory_pool(Arc::new(Empty), memory).expect("an engine");
+            engine.spill.update_disk_limit(SPILL_BYTES_MAX - left);
             let session = engine.session().await.expect("a session");
             let answer = session.sql(sorted).await.expect("planned").collect().await;
             let fault = answer
@@ -537,10 +548,12 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn the_catalog_of_a_person_goes_with_their_sessions() {
-        let engine = empty();
-        let session =
-            engine.session_of(engine.share("dana"), &ReadScope::none()).await.expect("hers");
+    async fn scoped_catalog_is_freed_after_its_last_session() {
+        let engine = empty_engine();
+        let session = engine
+            .scoped_session(engine.memory_share("dana"), &ReadScope::none())
+            .await
+            .expect("hers");
         let left = Arc::downgrade(session.state().catalog_list());
         drop(engine.session().await.expect("another"));
         session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");

@@ -48,16 +48,16 @@ impl QueryTasks {
     }
 
     /// Runs `task` as part of this query. Once the query has ended, the task is never polled again.
-    pub fn of<T: 'static>(
+    pub fn track<T: 'static>(
         self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
         let mut task = task.boxed();
-        poll_fn(move |cx| self.step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
+        poll_fn(move |cx| self.run_step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
     }
 
     /// Runs `step` as part of this query. Returns `None` if the query has ended.
-    pub fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+    pub fn run_step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _on_a_thread = self.0.running.try_read().ok()?;
         Some(CURRENT.sync_scope(self.clone(), step))
     }
@@ -90,7 +90,7 @@ impl JoinSetTracer for QueryTaskTracer {
         mut task: BoxFuture<'static, TaskOutput>,
     ) -> BoxFuture<'static, TaskOutput> {
         let Ok(work) = CURRENT.try_get() else { return task };
-        work.clone().of(poll_fn(move |cx| {
+        work.clone().track(poll_fn(move |cx| {
             if let Some(waiting) = &mut *work.0.paused.lock() {
                 waiting.push(cx.waker().clone());
                 return Poll::Pending;
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn it_ends_when_its_tasks_leave_their_threads_and_not_before() {
+    async fn ending_a_query_waits_for_running_tasks_and_stops_polling_them() {
         let ((has_begun, begun), (leave, stay)) =
             (tokio::sync::oneshot::channel(), std::sync::mpsc::channel());
         let stubborn = async move {
@@ -124,13 +124,13 @@ mod tests {
             tokio::task::yield_now().await;
         };
         let work = QueryTasks::new();
-        let query = tokio::spawn(work.clone().of(async { SpawnedTask::spawn(stubborn).await }));
+        let query = tokio::spawn(work.clone().track(async { SpawnedTask::spawn(stubborn).await }));
         begun.await.expect("it runs");
         let mut end = std::pin::pin!(work.end());
         assert!(futures::poll!(&mut end).is_pending());
         leave.send(()).expect("it waits");
         end.await;
-        assert!(work.clone().of(async {}).now_or_never().is_none() && !query.is_finished());
-        assert!(QueryTasks::new().of(async {}).now_or_never().is_some(), "the control");
+        assert!(work.clone().track(async {}).now_or_never().is_none() && !query.is_finished());
+        assert!(QueryTasks::new().track(async {}).now_or_never().is_some(), "the control");
     }
 }

@@ -112,7 +112,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
     let roster = WorkerRoster::follow(WorkerPoolConfig::default(), &followed, move |roster| {
-        told.set(roster)
+        told.set_roster(roster)
     });
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
@@ -135,14 +135,14 @@ fn build_worker(
     spill: PathBuf,
     others: Arc<WorkerPool>,
 ) -> Result<Worker, LakeError> {
-    let runtime = sql::runtime(
+    let runtime = sql::build_runtime(
         tables,
         &QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX),
         SpillManager::new(Some(spill))?,
     )?;
     // A plan chooses its own file paths, so allow only the lake's directories.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
-    let functions = internal_udfs::all();
+    let functions = internal_udfs::all_udfs();
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder =
             builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
@@ -153,7 +153,8 @@ fn build_worker(
             },
         );
         std::future::ready(
-            PlanSettings::received(&headers).and_then(|it| it.session(builder, &functions)),
+            PlanSettings::from_headers(&headers)
+                .and_then(|it| it.build_worker_session(builder, &functions)),
         )
     };
     Ok(Worker::from_session_builder(session).with_runtime_env(runtime).with_version(VERSION))
@@ -169,7 +170,7 @@ fn admit_enrolled_lake(
     let (peer, key) = grpc::peer_identity(&request)?;
     let config = known.fresh_config(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
     if peer.role != PeerRole::Lake
-        || writ_lake_query::workers::keys(&config).get(&peer.name) != Some(&key)
+        || writ_lake_query::workers::enrolled_key_digests(&config).get(&peer.name) != Some(&key)
     {
         return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }

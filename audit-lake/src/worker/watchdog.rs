@@ -29,7 +29,7 @@ struct AbandonedWork {
 }
 
 fn process_cpu_time() -> Duration {
-    resident_memory::busy(std::process::id()).unwrap_or_default()
+    resident_memory::cpu_time(std::process::id()).unwrap_or_default()
 }
 
 impl StuckWorkDetector {
@@ -57,7 +57,8 @@ impl StuckWorkDetector {
     pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
         let mut asked = (runtime.spawn(async {}), Instant::now());
         let is_too_large = || {
-            resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
+            resident_memory::resident_bytes(std::process::id())
+                .is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
         };
         while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX && !is_too_large() {
             std::thread::sleep(5 * LOOK_EVERY);

@@ -146,7 +146,7 @@ impl SqlSessions {
             .queue_message(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
-        let (user, scope) = (auditor.principal.clone(), auditor.scope.words());
+        let (user, scope) = (auditor.principal.clone(), auditor.scope.describe());
         let who = SessionIdentity { user, scope, database, session: number };
         let (reported, transaction, statements, portals) = Default::default();
         Session {

@@ -11,7 +11,7 @@ use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
 use writ_lake_pg_dialect::error::{pg_error, quote_value};
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
 use writ_lake_pg_dialect::{SettingChange, StatementContext, now_micros};
-use writ_lake_query::plan::result_limits::rows_at_once;
+use writ_lake_query::plan::result_limits::batch_size_for;
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
 use super::commands::{QueryPurpose, SessionCommand};
@@ -136,7 +136,7 @@ impl Session {
                 who: self.identity.clone(),
             },
             parameters: statement.parameters.iter().enumerate().map(given).collect(),
-            rows_at_once: rows_at_once(bytes),
+            rows_at_once: batch_size_for(bytes),
             sees,
         };
         RemoteQuery::plan(&self.dispatcher, question).await.map(Some)

@@ -11,7 +11,9 @@ use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_lake_pg_dialect::error::{DISK_FULL, NEARLY_FULL, OUT_OF_MEMORY, pg_error};
-use writ_lake_query::memory::resident_memory::{RESIDENT_BYTES_MAX, ResidentSizes, outgrown};
+use writ_lake_query::memory::resident_memory::{
+    RESIDENT_BYTES_MAX, ResidentSizes, wait_until_over_limit,
+};
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_model::sqlstate::SqlState;
 
@@ -212,7 +214,7 @@ impl RunnerConnection {
         };
         let reply = tokio::select! {
             reply = reply => reply?,
-            () = outgrown(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_sizes)) => return Err(out_of_memory_failure()),
+            () = wait_until_over_limit(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_sizes)) => return Err(out_of_memory_failure()),
         };
         link.free_empty_buffers();
         self.is_busy = false;

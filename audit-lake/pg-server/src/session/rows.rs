@@ -242,7 +242,7 @@ async fn start_with_join_retry(
     }
     let can_sort = is_out_of_memory(&answer, JOIN_ON_KEYS);
     let JoinMeasurement { plan: weighed, row_bytes } =
-        catch_panic(join_sides::weigh(&plan, &state)).boxed().await?;
+        catch_panic(join_sides::measure_joins(&plan, &state)).boxed().await?;
     if weighed.is_some() {
         answer = run_to_first_batch(&plan, weighed, &state, caller).await;
     }

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use writ_lake_pg_dialect::error::{INTERNAL, external, pg_error};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
 use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
-use writ_lake_query::plan::pin_snapshot::at_one_moment;
+use writ_lake_query::plan::pin_snapshot::pin_scans;
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_query::task_tracker::QueryTasks;
@@ -89,7 +89,7 @@ impl QueryExecutor {
             self.runtime.clone(),
             SessionConnection { stream: MessageStream::new(stream), read_flag: Arc::default() },
         );
-        let answer = work.clone().of(self.handle_requests(caller, stop.clone(), work.clone()));
+        let answer = work.clone().track(self.handle_requests(caller, stop.clone(), work.clone()));
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
             () = same.wait_closed() => {}
@@ -143,8 +143,8 @@ impl QueryExecutor {
         let state = match known {
             Some(state) => state,
             None => {
-                let share = self.engine.share(&auditor.responsible);
-                self.engine.session_of(share, &auditor.scope).await?.state()
+                let share = self.engine.memory_share(&auditor.responsible);
+                self.engine.scoped_session(share, &auditor.scope).await?.state()
             }
         };
         let mut known = self.state_cache.lock();
@@ -170,7 +170,7 @@ impl QueryExecutor {
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(rows_at_once);
-        caller.read_flag = LakeReadFlag::of(config);
+        caller.read_flag = LakeReadFlag::install(config);
         stop.install(&mut state);
         let parameters = parameters.into_iter().map(|given| decode_parameter(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
@@ -190,7 +190,7 @@ impl QueryExecutor {
         let mut moment = None;
         if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
-            plan = at_one_moment(plan, &mut snapshot)?.data;
+            plan = pin_scans(plan, &mut snapshot)?.data;
             moment = snapshot
                 .filter(|_| before.is_none())
                 .map(|it| serialize_snapshot(&it))

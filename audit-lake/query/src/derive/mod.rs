@@ -43,7 +43,7 @@ pub fn derive(
 ) -> std::result::Result<DerivedRows, StoreError> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(rows(lake, files, range, open))
+        runtime.block_on(derive_rows(lake, files, range, open))
     };
     // Use a dedicated thread, so as not to block ingest.
     let done = std::thread::scope(|scope| scope.spawn(run).join());
@@ -51,7 +51,7 @@ pub fn derive(
     done.map_err(|error| StoreError::Derived(error.into()))
 }
 
-async fn rows(
+async fn derive_rows(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     range: Range<u64>,
@@ -67,7 +67,11 @@ async fn rows(
     let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
     let new = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
-        Arc::new(LakeTableProvider::of(Arc::clone(&snapshot), selection, columns::schema()))
+        Arc::new(LakeTableProvider::from_snapshot(
+            Arc::clone(&snapshot),
+            selection,
+            columns::schema(),
+        ))
     };
     let mut left = open_records_sql(open.are_aside);
     left.push_str(" ORDER BY lake_index");
@@ -75,8 +79,8 @@ async fn rows(
     // Their texts may be long.
     let overlaps = |file: &&DataFile| file.first < range.end && file.end() > range.start;
     let at_once = files.iter().filter(overlaps).map(part_records).min().unwrap_or(1);
-    let all = over(&runtime, at_once, vec![new(), open])?;
-    let new = over(&runtime, at_once, vec![new()])?;
+    let all = session_over_tables(&runtime, at_once, vec![new(), open])?;
+    let new = session_over_tables(&runtime, at_once, vec![new()])?;
     let ended = |of| ENDED.replace("{all}", of);
     let mut parts = BTreeMap::new();
     for (table, records, sql) in [
@@ -85,23 +89,25 @@ async fn rows(
         (DerivedTable::Sessions, &all, ended(SESSIONS)),
         (DerivedTable::Statements, &all, ended(STATEMENTS)),
     ] {
-        parts.insert(table, collect(records.sql(&sql).await?).await?);
+        parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
     }
-    let open = collect(all.sql(&left).await?).await?;
+    let open = collect_into_batch(all.sql(&left).await?).await?;
     let is_aside = bytes_of_records(&open) > OPEN_BYTES_MAX;
-    let newest = collect(new.sql(NEWEST).await?).await?;
+    let newest = collect_into_batch(new.sql(NEWEST).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
     Ok(DerivedRows { parts, open, is_aside, newest })
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.
-pub(crate) fn over(
+pub(crate) fn session_over_tables(
     runtime: &Arc<RuntimeEnv>,
     at_once: usize,
     tables: Vec<Arc<dyn TableProvider>>,
 ) -> Result<SessionContext> {
-    let config = crate::parquet_reader::config().with_target_partitions(1).with_batch_size(at_once);
+    let config = crate::parquet_reader::base_session_config()
+        .with_target_partitions(1)
+        .with_batch_size(at_once);
     let context = SessionContext::new_with_config_rt(config, Arc::clone(runtime));
     let mut all: Option<DataFrame> = None;
     for table in tables {
@@ -117,7 +123,7 @@ pub(crate) fn over(
     Ok(context)
 }
 
-async fn collect(rows: DataFrame) -> Result<RecordBatch> {
+async fn collect_into_batch(rows: DataFrame) -> Result<RecordBatch> {
     let schema = plain(rows.schema().as_arrow());
     let batches = rows.collect().await?;
     let again =

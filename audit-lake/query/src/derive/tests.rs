@@ -25,7 +25,7 @@ use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::verify::{Finding, check_derived};
 use writ_lake_store::views::VIEWS;
 
-use super::{derive, over};
+use super::{derive, session_over_tables};
 use crate::provider::{LakeTableProvider, RowSubset, register_stores};
 use crate::sql::SqlEngine;
 
@@ -48,7 +48,7 @@ impl TestRng {
     }
 }
 
-fn access(any: &mut TestRng) -> Vec<ColumnAccessRow> {
+fn random_accesses(any: &mut TestRng) -> Vec<ColumnAccessRow> {
     let used = |n: u64| ColumnAccessRow {
         schema_name: "public".into(),
         relation_name: format!("t{}", n % 3),
@@ -67,7 +67,7 @@ struct OpenActivity {
     sessions: Vec<String>,
 }
 
-fn take(any: &mut TestRng, from: &mut Vec<String>) -> Option<String> {
+fn take_random(any: &mut TestRng, from: &mut Vec<String>) -> Option<String> {
     Some(from.remove(usize::try_from(any.below(from.len() as u64)).expect("small")))
 }
 
@@ -84,7 +84,7 @@ fn approval_event(any: &mut TestRng, row: &mut RecordRow) {
 
 /// Generates records of three sources. Statements and sessions end soon, late or never. Sources
 /// sometimes restart, abandoning what they were running.
-fn records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
+fn random_records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
     let mut running: BTreeMap<u64, OpenActivity> = BTreeMap::new();
     let mut rows = Vec::new();
     for index in 0..count {
@@ -113,11 +113,11 @@ fn records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
             }
             9..12 if !running.sessions.is_empty() => {
                 row.kind = "session_closed";
-                row.session_id = take(any, &mut running.sessions);
+                row.session_id = take_random(any, &mut running.sessions);
             }
             12..30 if !running.statements.is_empty() => {
                 row.kind = "outcome";
-                row.statement_id = take(any, &mut running.statements);
+                row.statement_id = take_random(any, &mut running.statements);
                 row.rows = Some(bigint(any.below(9)));
             }
             _ => {
@@ -125,7 +125,7 @@ fn records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
                 row.statement_id = Some(format!("st-{index}"));
                 running.statements.extend(row.statement_id.clone());
                 row.statement_text = Some(format!("SELECT {index}"));
-                row.access = Some(access(any));
+                row.access = Some(random_accesses(any));
             }
         }
         rows.push(row);
@@ -168,7 +168,7 @@ impl FakeLakeView {
         Arc::new(Self { directory, files: Mutex::default() })
     }
 
-    fn put(&self, rows: &[RecordRow]) -> DataFile {
+    fn write_file(&self, rows: &[RecordRow]) -> DataFile {
         let first = u64::try_from(rows[0].lake_index).expect("an index");
         let batch = columns::batch(rows).expect("a batch");
         let records = self.directory().join(writ_lake_store::delta::table::DIRECTORY);
@@ -176,11 +176,11 @@ impl FakeLakeView {
         listed.expect("written").file
     }
 
-    fn show(&self, files: Vec<DataFile>) {
+    fn publish(&self, files: Vec<DataFile>) {
         *self.files.lock() = Arc::new(files);
     }
 
-    fn extend(&self, records: u64) -> bool {
+    fn derive_step(&self, records: u64) -> bool {
         let files = self.files().expect("files");
         extend(self.directory(), &files, records * RECORD_BYTES as u64, None, &key(), derive)
             .expect("derived")
@@ -204,7 +204,7 @@ impl FakeLakeView {
     }
 }
 
-fn lines(batches: &[RecordBatch]) -> Vec<String> {
+fn format_rows(batches: &[RecordBatch]) -> Vec<String> {
     let line = |batch: &RecordBatch, row| {
         let cells = batch.columns().iter().map(|c| array_value_to_string(c, row).expect("text"));
         cells.collect::<Vec<_>>().join("|")
@@ -221,89 +221,94 @@ async fn from_records(lake: &Arc<FakeLakeView>, definition: &str) -> Vec<String>
     register_stores(&runtime, lake.directory()).expect("registered");
     let snapshot =
         Arc::new(LakeSnapshot { files: lake.files().expect("files"), ..LakeSnapshot::default() });
-    let records = LakeTableProvider::of(snapshot, RowSubset::Records, columns::schema());
-    let context = over(&runtime, 100, vec![Arc::new(records)]).expect("a session");
-    lines(&context.sql(definition).await.expect("planned").collect().await.expect("run"))
+    let records = LakeTableProvider::from_snapshot(snapshot, RowSubset::Records, columns::schema());
+    let context = session_over_tables(&runtime, 100, vec![Arc::new(records)]).expect("a session");
+    format_rows(&context.sql(definition).await.expect("planned").collect().await.expect("run"))
 }
 
-async fn check(lake: &Arc<FakeLakeView>, engine: &SqlEngine, when: &str) {
+async fn assert_matches_records(lake: &Arc<FakeLakeView>, engine: &SqlEngine, when: &str) {
     for (table, definition) in VIEWS {
         if definition.contains("FROM statements") {
             continue;
         }
         let found = engine.query(&format!("SELECT * FROM {table}")).await.expect("answered");
         let expected = from_records(lake, &definition.replace("FROM events", "FROM records")).await;
-        assert_eq!(lines(&found), expected, "{table} {when}");
+        assert_eq!(format_rows(&found), expected, "{table} {when}");
     }
 }
 
 #[tokio::test]
-async fn derived_tables_say_what_the_records_say() {
+async fn derived_tables_match_the_views_over_raw_records() {
     let mut parts = 0;
     for seed in 0..2 {
         let mut any = TestRng(seed);
-        let rows = records(&mut any, 250);
+        let rows = random_records(&mut any, 250);
         let lake = FakeLakeView::new();
         let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
         let (mut files, mut rest) = (Vec::new(), &rows[..]);
         while !rest.is_empty() {
             let (next, after) = rest.split_at(rest.len().min(1 + any.below(140) as usize));
-            files.push(lake.put(next));
+            files.push(lake.write_file(next));
             rest = after;
-            lake.show(files.clone());
+            lake.publish(files.clone());
             // Cuts are in the middle of files.
-            while any.below(3) > 0 && lake.extend(5 + any.below(60)) {
+            while any.below(3) > 0 && lake.derive_step(5 + any.below(60)) {
                 parts += 1;
             }
-            check(&lake, &engine, &format!("of {seed} after {} files", files.len())).await;
+            assert_matches_records(
+                &lake,
+                &engine,
+                &format!("of {seed} after {} files", files.len()),
+            )
+            .await;
         }
         assert_eq!(lake.findings(), []);
         // Merged meanwhile: the same records are in other files.
-        lake.show(vec![lake.put(&rows[..110]), lake.put(&rows[110..])]);
-        check(&lake, &engine, &format!("of {seed} after a merge")).await;
+        lake.publish(vec![lake.write_file(&rows[..110]), lake.write_file(&rows[110..])]);
+        assert_matches_records(&lake, &engine, &format!("of {seed} after a merge")).await;
         let count = engine.query("SELECT count(*) FROM statements").await.expect("answered");
         let intents = rows.iter().filter(|row| row.kind == "intent").count();
-        assert_eq!(lines(&count), [intents.to_string()]);
+        assert_eq!(format_rows(&count), [intents.to_string()]);
         assert_eq!(lake.findings(), []);
     }
     assert!(parts > 2, "{parts} parts");
 }
 
 /// A lake with two parts, and with records that are newer.
-fn derived() -> (Arc<FakeLakeView>, DerivedManifest) {
+fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
     let lake = FakeLakeView::new();
-    lake.show(vec![lake.put(&records(&mut TestRng(7), 250))]);
-    assert!(lake.extend(100) && lake.extend(100));
+    lake.publish(vec![lake.write_file(&random_records(&mut TestRng(7), 250))]);
+    assert!(lake.derive_step(100) && lake.derive_step(100));
     let derived = read(lake.directory(), key().public());
     assert_eq!((derived.parts.len(), derived.end()), (2, 200));
     (lake, derived)
 }
 
 #[tokio::test]
-async fn a_statement_sees_all_tables_at_one_moment() {
-    let rows = records(&mut TestRng(3), 300);
+async fn statement_reads_all_tables_from_one_snapshot() {
+    let rows = random_records(&mut TestRng(3), 300);
     let lake = FakeLakeView::new();
-    let file = lake.put(&rows[..200]);
-    lake.show(vec![file.clone()]);
-    assert!(lake.extend(100));
+    let file = lake.write_file(&rows[..200]);
+    lake.publish(vec![file.clone()]);
+    assert!(lake.derive_step(100));
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let context = engine.session().await.expect("a session");
     let both = "SELECT (SELECT count(*) FROM statements) AS a, (SELECT count(*) FROM records WHERE kind = 'intent') AS b";
     let planned = context.sql(both).await.expect("planned").into_optimized_plan().expect("a plan");
     // More comes in and more is derived before it is run.
-    lake.show(vec![file, lake.put(&rows[200..])]);
-    assert!(lake.extend(100));
+    lake.publish(vec![file, lake.write_file(&rows[200..])]);
+    assert!(lake.derive_step(100));
     let run = context.execute_logical_plan(planned).await.expect("planned").collect().await;
     let intents = |rows: &[RecordRow]| rows.iter().filter(|row| row.kind == "intent").count();
     let before = intents(&rows[..200]);
-    assert_eq!(lines(&run.expect("run")), [format!("{before}|{before}")]);
+    assert_eq!(format_rows(&run.expect("run")), [format!("{before}|{before}")]);
     let now = intents(&rows);
-    assert_eq!(lines(&engine.query(both).await.expect("run")), [format!("{now}|{now}")]);
+    assert_eq!(format_rows(&engine.query(both).await.expect("run")), [format!("{now}|{now}")]);
 }
 
 #[test]
-fn what_was_done_to_a_derived_table_is_found() {
-    let (lake, derived) = derived();
+fn tampering_with_a_derived_table_is_detected() {
+    let (lake, derived) = derived_lake();
     assert_eq!(lake.findings(), [], "the control");
     let directory = lake.directory().join(DIRECTORY);
     let (one, other) = (&derived.parts[0].files, &derived.parts[1].files);
@@ -341,8 +346,8 @@ fn what_was_done_to_a_derived_table_is_found() {
 }
 
 #[tokio::test]
-async fn a_list_that_cannot_be_read_costs_no_answer() {
-    let (lake, derived) = derived();
+async fn damaged_or_forged_manifest_does_not_change_query_results() {
+    let (lake, derived) = derived_lake();
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let list = lake.directory().join(DIRECTORY).join(LIST);
     let mut disordered = derived.clone();
@@ -369,18 +374,18 @@ async fn a_list_that_cannot_be_read_costs_no_answer() {
         (signed(&hides, &key()), 1),
     ] {
         std::fs::write(&list, &text).expect("written");
-        check(&lake, &engine, &text).await;
+        assert_matches_records(&lake, &engine, &text).await;
         assert_eq!(lake.findings().len(), findings, "{text}");
     }
     // It is made again.
-    assert!(lake.extend(100));
+    assert!(lake.derive_step(100));
     assert_eq!(read(lake.directory(), key().public()).end(), 100);
-    check(&lake, &engine, "made again").await;
+    assert_matches_records(&lake, &engine, "made again").await;
 }
 
 #[test]
-fn what_nobody_reads_any_more_is_removed_in_time() {
-    let (lake, derived) = derived();
+fn unreferenced_derived_files_are_removed_after_a_grace_period() {
+    let (lake, derived) = derived_lake();
     let directory = lake.directory().join(DIRECTORY);
     let left = directory.join("statements-left.parquet");
     std::fs::write(&left, "half of it").expect("written");
@@ -391,25 +396,25 @@ fn what_nobody_reads_any_more_is_removed_in_time() {
         let written = file.metadata().and_then(|file| file.modified()).expect("a time");
         file.set_modified(written - Duration::from_secs(3_600)).expect("set");
     }
-    assert!(lake.extend(30));
+    assert!(lake.derive_step(30));
     assert!(!left.exists());
     assert!(opened.exists(), "somebody may have begun to read it just now");
     assert_eq!(lake.findings(), []);
 }
 
 #[tokio::test]
-async fn old_parts_are_few_files() {
+async fn old_parts_are_merged_and_still_verified() {
     let lake = FakeLakeView::new();
-    lake.show(vec![lake.put(&records(&mut TestRng(9), 250))]);
+    lake.publish(vec![lake.write_file(&random_records(&mut TestRng(9), 250))]);
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let mut steps = 0;
-    while lake.extend(14) {
+    while lake.derive_step(14) {
         steps += 1;
     }
     let derived = read(lake.directory(), key().public());
     let merged = derived.parts.iter().map(|part| part.steps.len());
     assert_eq!(merged.collect::<Vec<_>>(), [merging::MERGE_PARTS, steps - merging::MERGE_PARTS]);
-    check(&lake, &engine, "after a merge").await;
+    assert_matches_records(&lake, &engine, "after a merge").await;
     // One row of a merged file is in another place: what comes after it is not where its step says.
     let merged = &derived.parts[0].files[&DerivedTable::Access];
     let file = std::fs::File::open(lake.path(merged)).expect("opened");
@@ -428,7 +433,7 @@ async fn old_parts_are_few_files() {
 
 /// There are more open statements than a step rereads. Some of them end later.
 #[tokio::test]
-async fn what_has_no_end_for_long_is_set_aside() {
+async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     const LONG: usize = 1024 * 1024;
     let lake = FakeLakeView::new();
     let count = OPEN_BYTES_MAX / LONG as u64 + 32;
@@ -443,36 +448,40 @@ async fn what_has_no_end_for_long_is_set_aside() {
     let begun: Vec<RecordRow> = (0..count).map(|n| row(n, "intent", n)).collect();
     let ended: Vec<RecordRow> = (0..count / 2).map(|n| row(count + n, "outcome", 2 * n)).collect();
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
-    let mut files = vec![lake.put(&begun)];
-    lake.show(files.clone());
-    while lake.extend(STEP_BYTES / RECORD_BYTES as u64) {}
-    files.push(lake.put(&ended));
-    lake.show(files);
+    let mut files = vec![lake.write_file(&begun)];
+    lake.publish(files.clone());
+    while lake.derive_step(STEP_BYTES / RECORD_BYTES as u64) {}
+    files.push(lake.write_file(&ended));
+    lake.publish(files);
     let after = |when: &str| {
         assert_eq!(read(lake.directory(), key().public()).open.len(), 2, "{when}");
         assert_eq!(lake.findings(), [], "{when}");
     };
     after("set aside");
-    check(&lake, &engine, "with the ends among the records").await;
-    while lake.extend(5) {}
+    assert_matches_records(&lake, &engine, "with the ends among the records").await;
+    while lake.derive_step(5) {}
     after("with late ends");
     assert!(read(lake.directory(), key().public()).end() > count, "the control");
-    check(&lake, &engine, "with late ends").await;
+    assert_matches_records(&lake, &engine, "with late ends").await;
     let count = engine.query("SELECT count(ended_at) FROM statements").await.expect("answered");
-    assert_eq!(lines(&count), [(ended.len()).to_string()]);
+    assert_eq!(format_rows(&count), [(ended.len()).to_string()]);
 }
 
 #[tokio::test]
-async fn a_question_reads_no_file_that_it_does_not_need() {
-    let (rows, lake) = (records(&mut TestRng(3), 300), FakeLakeView::new());
-    let files = vec![lake.put(&rows[..100]), lake.put(&rows[100..200]), lake.put(&rows[200..])];
+async fn query_opens_only_the_files_that_it_needs() {
+    let (rows, lake) = (random_records(&mut TestRng(3), 300), FakeLakeView::new());
+    let files = vec![
+        lake.write_file(&rows[..100]),
+        lake.write_file(&rows[100..200]),
+        lake.write_file(&rows[200..]),
+    ];
     let oldest =
         lake.directory().join(writ_lake_store::delta::table::DIRECTORY).join(&files[0].path);
-    lake.show(files);
-    assert!(lake.extend(150));
+    lake.publish(files);
+    assert!(lake.derive_step(150));
     let ask = async |sql: &str| {
         let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
-        engine.query(sql).await.map(|found| lines(&found))
+        engine.query(sql).await.map(|found| format_rows(&found))
     };
     let (newest, next) = (
         "SELECT * FROM statements ORDER BY time DESC LIMIT 200",

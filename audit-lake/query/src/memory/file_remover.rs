@@ -37,7 +37,7 @@ impl FileRemover {
     }
 
     /// Queues a deletion and returns immediately.
-    pub(crate) fn later(&self, remove: impl FnOnce() + Send + 'static) {
+    pub(crate) fn queue_removal(&self, remove: impl FnOnce() + Send + 'static) {
         let mut files = self.backlog.files.lock();
         *files += usize::from(self.queue.send(Box::new(remove)).is_ok());
     }

@@ -28,7 +28,7 @@ pub struct QueryMemoryPool {
     /// The memory in use in this process.
     used_bytes: Mutex<usize>,
     /// This runner's ledger slot, if other processes share the budget.
-    account: Option<Arc<LedgerSlot>>,
+    ledger_slot: Option<Arc<LedgerSlot>>,
     people: Mutex<HashMap<String, Arc<PersonMemory>>>,
 }
 
@@ -42,7 +42,7 @@ struct PersonMemory {
 /// One session's handle to its person's share of the pool.
 #[derive(Debug)]
 pub struct MemoryShare {
-    all: Arc<QueryMemoryPool>,
+    pool: Arc<QueryMemoryPool>,
     name: String,
     person: Arc<PersonMemory>,
 }
@@ -50,24 +50,26 @@ pub struct MemoryShare {
 impl QueryMemoryPool {
     /// Creates a pool of `bytes_max` bytes that uses no ledger.
     pub fn new(bytes_max: usize) -> Arc<Self> {
-        Self::beside_others(bytes_max, None)
+        Self::with_ledger(bytes_max, None)
     }
 
     /// Creates a pool of `bytes_max` bytes that reports its usage to `account`, if given.
-    pub fn beside_others(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
+    pub fn with_ledger(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
         let (used_bytes, people) = Default::default();
-        Arc::new(Self { bytes_max, used_bytes, account, people })
+        Arc::new(Self { bytes_max, used_bytes, ledger_slot: account, people })
     }
 
     fn set_used(&self, used: &mut usize, bytes: usize) {
         *used = bytes;
-        self.account.as_ref().inspect(|account| account.set(SharedResource::Memory, bytes as u64));
+        self.ledger_slot
+            .as_ref()
+            .inspect(|account| account.set(SharedResource::Memory, bytes as u64));
     }
 
     /// Returns a handle to this person's share, which all of their sessions use together.
-    pub(crate) fn of(self: &Arc<Self>, name: &str) -> Arc<MemoryShare> {
+    pub(crate) fn share_for(self: &Arc<Self>, name: &str) -> Arc<MemoryShare> {
         let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_default());
-        Arc::new(MemoryShare { all: Arc::clone(self), name: name.to_owned(), person })
+        Arc::new(MemoryShare { pool: Arc::clone(self), name: name.to_owned(), person })
     }
 }
 
@@ -79,13 +81,13 @@ fn is_greedy(consumer: &MemoryConsumer) -> bool {
 
 /// Returns the number of fair shares that a consumer counts for. A sort's buffering and merging
 /// phases count as one.
-fn parts(consumer: &MemoryConsumer) -> usize {
+fn fair_share_weight(consumer: &MemoryConsumer) -> usize {
     usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT.0))
 }
 
 impl Drop for MemoryShare {
     fn drop(&mut self) {
-        let mut people = self.all.people.lock();
+        let mut people = self.pool.people.lock();
         // Only this handle and the map still refer to the person.
         if Arc::strong_count(&self.person) <= 2 {
             people.remove(&self.name);
@@ -95,7 +97,7 @@ impl Drop for MemoryShare {
 
 impl fmt::Display for MemoryShare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}(of {} bytes)", self.name(), self.all.bytes_max)
+        write!(f, "{}(of {} bytes)", self.name(), self.pool.bytes_max)
     }
 }
 
@@ -105,40 +107,43 @@ impl MemoryPool for MemoryShare {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.person.spilling.fetch_add(parts(consumer), Ordering::Relaxed);
+        self.person.spilling.fetch_add(fair_share_weight(consumer), Ordering::Relaxed);
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        self.person.spilling.fetch_sub(parts(consumer), Ordering::Relaxed);
+        self.person.spilling.fetch_sub(fair_share_weight(consumer), Ordering::Relaxed);
     }
 
     fn grow(&self, _: &MemoryReservation, additional: usize) {
-        let mut all = self.all.used_bytes.lock();
+        let mut all = self.pool.used_bytes.lock();
         let bytes = *all + additional;
-        self.all.set_used(&mut all, bytes);
+        self.pool.set_used(&mut all, bytes);
         self.person.used_bytes.fetch_add(additional, Ordering::Relaxed);
     }
 
     fn shrink(&self, _: &MemoryReservation, shrink: usize) {
-        let mut all = self.all.used_bytes.lock();
+        let mut all = self.pool.used_bytes.lock();
         let bytes = all.saturating_sub(shrink);
-        self.all.set_used(&mut all, bytes);
+        self.pool.set_used(&mut all, bytes);
         self.person.used_bytes.fetch_sub(shrink, Ordering::Relaxed);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
-        let mut all = self.all.used_bytes.lock();
+        let mut all = self.pool.used_bytes.lock();
         let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let here = *all + additional;
-        let elsewhere =
-            self.all.account.as_ref().map(|account| account.of_others(SharedResource::Memory));
+        let elsewhere = self
+            .pool
+            .ledger_slot
+            .as_ref()
+            .map(|account| account.others_usage(SharedResource::Memory));
         let wanted = here + elsewhere.unwrap_or_default() as usize;
-        let free = self.all.bytes_max.checked_sub(wanted);
+        let free = self.pool.bytes_max.checked_sub(wanted);
         // Spillable consumers evenly split half of what other people leave, so that none fails
         // because of another.
         let others = wanted.saturating_sub(theirs);
-        let each = self.all.bytes_max.saturating_sub(others)
+        let each = self.pool.bytes_max.saturating_sub(others)
             / 2
             / self.person.spilling.load(Ordering::Relaxed).max(1);
         // A consumer that holds nothing yet has nothing to spill.
@@ -150,22 +155,22 @@ impl MemoryPool for MemoryShare {
                 "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
                 theirs.div_ceil(MIB),
                 reservation.consumer().name(),
-                self.all.bytes_max / MIB,
+                self.pool.bytes_max / MIB,
                 others / MIB,
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
-        self.all.set_used(&mut all, here);
+        self.pool.set_used(&mut all, here);
         self.person.used_bytes.store(theirs, Ordering::Relaxed);
         Ok(())
     }
 
     fn reserved(&self) -> usize {
-        *self.all.used_bytes.lock()
+        *self.pool.used_bytes.lock()
     }
 
     fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(self.all.bytes_max)
+        MemoryLimit::Finite(self.pool.bytes_max)
     }
 }
 
@@ -177,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    fn take(share: &Arc<MemoryShare>) -> MemoryReservation {
+    fn reserve_all(share: &Arc<MemoryShare>) -> MemoryReservation {
         let pool: Arc<dyn MemoryPool> = Arc::<MemoryShare>::clone(share);
         let reservation = MemoryConsumer::new("a join").register(&pool);
         while reservation.try_grow(MIB).is_ok() {}
@@ -185,27 +190,27 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_all_of_the_memory() {
+    fn one_person_cannot_reserve_the_whole_pool() {
         let shares = QueryMemoryPool::new(64 * MIB);
-        let erin = shares.of("user:erin");
-        let first = take(&erin);
+        let erin = shares.share_for("user:erin");
+        let first = reserve_all(&erin);
         assert_eq!(first.size(), 48 * MIB);
         // Another session of hers gets no more, another person does.
-        assert_eq!(take(&shares.of("user:erin")).size(), 0);
-        let lee = shares.of("user:lee");
-        let others = take(&lee);
+        assert_eq!(reserve_all(&shares.share_for("user:erin")).size(), 0);
+        let lee = shares.share_for("user:lee");
+        let others = reserve_all(&lee);
         assert_eq!(others.size(), 12 * MIB);
         let refused = first.try_grow(MIB).expect_err("she has her part").to_string();
         assert!(refused.contains("for a join"), "{refused}");
         drop((first, others));
-        assert_eq!((erin.reserved(), take(&lee).size()), (0, 48 * MIB));
+        assert_eq!((erin.reserved(), reserve_all(&lee).size()), (0, 48 * MIB));
         drop((erin, lee));
         assert!(shares.people.lock().is_empty());
     }
 
     #[tokio::test]
-    async fn several_sorts_go_on_with_the_disk_side_by_side() {
-        let pool = QueryMemoryPool::new(256 * MIB).of("user:erin");
+    async fn concurrent_sorts_spill_to_disk_and_complete() {
+        let pool = QueryMemoryPool::new(256 * MIB).share_for("user:erin");
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
         let mut config = SessionConfig::new().with_target_partitions(2).with_batch_size(64);
         config.options_mut().optimizer.prefer_hash_join = false;
@@ -220,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_merge_of_one_sort_leaves_memory_for_the_others() {
-        let pool = QueryMemoryPool::new(128 * MIB).of("user:erin");
+        let pool = QueryMemoryPool::new(128 * MIB).share_for("user:erin");
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
         let config = SessionConfig::new().with_target_partitions(2).with_batch_size(2);
         let context = SessionContext::new_with_config_rt(config, runtime.expect("a runtime"));
@@ -231,15 +236,15 @@ mod tests {
     }
 
     #[test]
-    fn runners_share_the_memory_and_one_that_is_killed_gives_back_its_part() {
+    fn runners_share_one_budget_and_a_cleared_slot_frees_its_part() {
         let ledger = crate::memory::resource_ledger::ResourceLedger::new().expect("a ledger");
         let [erin, lee] = [0, 1].map(|place| {
-            let account = LedgerSlot::open(&ledger.name(place)).expect("an account");
-            QueryMemoryPool::beside_others(64 * MIB, Some(Arc::new(account))).of("somebody")
+            let account = LedgerSlot::open(&ledger.slot_name(place)).expect("an account");
+            QueryMemoryPool::with_ledger(64 * MIB, Some(Arc::new(account))).share_for("somebody")
         });
-        let hers = take(&erin);
-        assert_eq!((hers.size(), take(&lee).size()), (48 * MIB, 12 * MIB));
+        let hers = reserve_all(&erin);
+        assert_eq!((hers.size(), reserve_all(&lee).size()), (48 * MIB, 12 * MIB));
         ledger.clear(0);
-        assert_eq!(take(&lee).size(), 48 * MIB);
+        assert_eq!(reserve_all(&lee).size(), 48 * MIB);
     }
 }

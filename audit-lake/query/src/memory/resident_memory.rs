@@ -21,14 +21,14 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ResidentSizes {
     /// The size of the statement's runner, or 0 if it has not been measured yet.
-    pub own: u64,
+    pub runner: u64,
     /// The total size if that runner is the largest, and 0 otherwise.
-    pub all: u64,
+    pub total: u64,
 }
 
 /// Returns a process's resident memory in bytes, excluding file-backed pages, or `None` if it is
 /// unknown.
-pub fn of(process: u32) -> Option<u64> {
+pub fn resident_bytes(process: u32) -> Option<u64> {
     let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
     let (all, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
@@ -36,7 +36,7 @@ pub fn of(process: u32) -> Option<u64> {
 }
 
 /// Returns the CPU time that a process has used.
-pub fn busy(process: u32) -> Option<Duration> {
+pub fn cpu_time(process: u32) -> Option<Duration> {
     let said = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // User and system time, counted from the end of the process name.
     let times = said.rsplit(')').next()?.split_whitespace().skip(11).take(2);
@@ -49,16 +49,16 @@ struct MemoryBaseline(u64);
 
 impl MemoryBaseline {
     /// Returns true if the statement must be aborted.
-    fn is_outgrown(&mut self, now: ResidentSizes) -> bool {
-        self.0 = self.0.min(now.own);
-        now.all > RESIDENT_BYTES_MAX && now.own - self.0 >= GROWN_BYTES_MIN
+    fn should_abort(&mut self, now: ResidentSizes) -> bool {
+        self.0 = self.0.min(now.runner);
+        now.total > RESIDENT_BYTES_MAX && now.runner - self.0 >= GROWN_BYTES_MIN
     }
 }
 
 /// Waits until a statement that starts now must be aborted for its memory use.
-pub async fn outgrown(sizes: impl Fn() -> ResidentSizes) {
+pub async fn wait_until_over_limit(sizes: impl Fn() -> ResidentSizes) {
     let mut least = MemoryBaseline(u64::MAX);
-    while !least.is_outgrown(sizes()) {
+    while !least.should_abort(sizes()) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -69,19 +69,19 @@ mod tests {
 
     /// Returns the first runner size at which a statement is aborted while other processes use
     /// `others`. All sizes are in MiB.
-    fn ends_at(sizes: &[u64], others: u64) -> Option<u64> {
+    fn abort_size(sizes: &[u64], others: u64) -> Option<u64> {
         let mut least = MemoryBaseline(u64::MAX);
-        let now = |own: u64| ResidentSizes { own: own << 20, all: (own + others) << 20 };
-        sizes.iter().copied().find(|own| least.is_outgrown(now(*own)))
+        let now = |own: u64| ResidentSizes { runner: own << 20, total: (own + others) << 20 };
+        sizes.iter().copied().find(|own| least.should_abort(now(*own)))
     }
 
     #[test]
-    fn what_grew_while_all_got_too_large_ends() {
-        assert_eq!(ends_at(&[100, 400, 601, 700], 0), Some(601));
-        assert_eq!(ends_at(&[100, 600, 100], 0), None);
-        assert_eq!(ends_at(&[900, 950, 960], 0), None, "it was large before");
-        assert_eq!(ends_at(&[900, 100, 700], 0), Some(700), "it got what others gave back");
-        assert_eq!(ends_at(&[20, 200, 301], 300), Some(301));
-        assert_eq!(ends_at(&[20, 30, 80], 700), None, "it is another's doing");
+    fn statement_is_aborted_only_if_it_grew_and_the_total_is_over_the_limit() {
+        assert_eq!(abort_size(&[100, 400, 601, 700], 0), Some(601));
+        assert_eq!(abort_size(&[100, 600, 100], 0), None);
+        assert_eq!(abort_size(&[900, 950, 960], 0), None, "it was large before");
+        assert_eq!(abort_size(&[900, 100, 700], 0), Some(700), "it got what others gave back");
+        assert_eq!(abort_size(&[20, 200, 301], 300), Some(301));
+        assert_eq!(abort_size(&[20, 30, 80], 700), None, "it is another's doing");
     }
 }

@@ -46,7 +46,7 @@ pub struct ResourceLedger(File);
 #[derive(Debug)]
 pub struct LedgerSlot {
     file: File,
-    place: usize,
+    index: usize,
 }
 
 impl ResourceLedger {
@@ -58,60 +58,60 @@ impl ResourceLedger {
     }
 
     /// Returns the name by which [`LedgerSlot::open`] opens the slot `place`.
-    pub fn name(&self, place: usize) -> String {
-        format!("{place} {}", reach(&self.0).display())
+    pub fn slot_name(&self, place: usize) -> String {
+        format!("{place} {}", proc_fd_path(&self.0).display())
     }
 
     /// Returns the usage of the runner in slot `place`.
-    pub fn of(&self, place: usize, what: SharedResource) -> u64 {
-        read(&self.0, what)[place]
+    pub fn slot_usage(&self, place: usize, what: SharedResource) -> u64 {
+        read_usage(&self.0, what)[place]
     }
 
     /// Clears the slot of a runner that has exited.
     pub fn clear(&self, place: usize) {
-        write(&self.0, place, SharedResource::Memory, 0);
-        write(&self.0, place, SharedResource::Disk, 0);
+        write_usage(&self.0, place, SharedResource::Memory, 0);
+        write_usage(&self.0, place, SharedResource::Disk, 0);
     }
 }
 
-fn read(file: &File, what: SharedResource) -> [u64; RUNNERS_MAX] {
+fn read_usage(file: &File, what: SharedResource) -> [u64; RUNNERS_MAX] {
     let mut row = [[0; NUMBER_BYTES]; RUNNERS_MAX];
     let _read = file.read_exact_at(row.as_flattened_mut(), (what as usize * ROW_BYTES) as u64);
     row.map(u64::from_ne_bytes)
 }
 
-fn write(file: &File, place: usize, what: SharedResource, bytes: u64) {
+fn write_usage(file: &File, place: usize, what: SharedResource, bytes: u64) {
     let at = what as usize * ROW_BYTES + place * NUMBER_BYTES;
     // The file is already allocated in memory, so this cannot fail.
     let _written = file.write_all_at(&bytes.to_ne_bytes(), at as u64);
 }
 
 impl LedgerSlot {
-    /// Opens the slot with a name that [`ResourceLedger::name`] returned.
+    /// Opens the slot with a name that [`ResourceLedger::slot_name`] returned.
     pub fn open(name: &str) -> io::Result<Self> {
         let (place, path) = name.split_once(' ').unwrap_or_default();
         let place = place.parse().map_err(io::Error::other)?;
-        Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, place })
+        Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, index: place })
     }
 
     /// Returns the slot's index in the ledger.
-    pub fn place(&self) -> usize {
-        self.place
+    pub fn index(&self) -> usize {
+        self.index
     }
 
     /// Sets this slot's usage of `what`, in bytes.
     pub fn set(&self, what: SharedResource, bytes: u64) {
-        write(&self.file, self.place, what, bytes);
+        write_usage(&self.file, self.index, what, bytes);
     }
 
     /// Returns the total usage of all other slots.
-    pub fn of_others(&self, what: SharedResource) -> u64 {
-        let places = read(&self.file, what).into_iter().enumerate();
-        places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()
+    pub fn others_usage(&self, what: SharedResource) -> u64 {
+        let places = read_usage(&self.file, what).into_iter().enumerate();
+        places.filter(|(place, _)| *place != self.index).map(|(_, has)| has).sum()
     }
 }
 
 /// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
-pub fn reach(file: &File) -> PathBuf {
+pub fn proc_fd_path(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }

@@ -49,7 +49,7 @@ struct UnsyncedFiles {
 }
 
 impl UnsyncedFiles {
-    fn place(&self, path: &Arc<Path>) -> Option<usize> {
+    fn position(&self, path: &Arc<Path>) -> Option<usize> {
         self.files.iter().rposition(|(it, _)| Arc::ptr_eq(it, path))
     }
 
@@ -58,14 +58,14 @@ impl UnsyncedFiles {
     }
 
     /// Syncs the oldest files until `bytes` more may be written, and charges them to `path`.
-    fn make_room(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
+    fn sync_and_charge(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
         while !self.has_room(bytes)
             && let Some((oldest, its)) = self.files.pop_front()
         {
             self.bytes -= its;
             File::open(oldest)?.sync_data()?;
         }
-        match self.place(path) {
+        match self.position(path) {
             Some(at) => self.files[at].1 += bytes,
             None => self.files.push_back((Arc::clone(path), bytes)),
         }
@@ -74,7 +74,7 @@ impl UnsyncedFiles {
     }
 
     fn forget(&mut self, path: &Arc<Path>) {
-        let gone = self.place(path).and_then(|at| self.files.remove(at));
+        let gone = self.position(path).and_then(|at| self.files.remove(at));
         self.bytes -= gone.map_or(0, |(_, its)| its);
     }
 }
@@ -94,7 +94,7 @@ impl SpillManager {
 
     /// Limits this process to three quarters of the space that `of_others` leaves, and returns the
     /// bytes that it uses.
-    pub fn beside(&self, of_others: u64) -> u64 {
+    pub fn update_disk_limit(&self, of_others: u64) -> u64 {
         let room = SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3;
         let _has_a_disk = self.disk.set_max_temp_directory_size(room);
         self.disk.used_disk_space()
@@ -102,7 +102,7 @@ impl SpillManager {
 
     /// Runs a write of `bytes` under the lock, after any pending deletions that it needs for space.
     /// If that may be slow, this thread's other tasks move to another thread.
-    fn in_turn<T>(
+    fn write_under_lock<T>(
         &self,
         path: &Path,
         bytes: usize,
@@ -134,10 +134,10 @@ impl TempFileFactory for SpillManager {
         let path = file.path().ok_or_else(|| io::Error::other("a spill file without a path"))?;
         let kept = SpillFileGuard {
             path: path.into(),
-            last: Some(Arc::clone(&file)),
+            file: Some(Arc::clone(&file)),
             spill: self.clone(),
         };
-        Ok(Arc::new(GuardedSpillFile { file, kept: Arc::new(kept) }))
+        Ok(Arc::new(GuardedSpillFile { file, guard: Arc::new(kept) }))
     }
 }
 
@@ -146,15 +146,15 @@ impl TempFileFactory for SpillManager {
 struct SpillFileGuard {
     path: Arc<Path>,
     /// `None` once the remover owns it.
-    last: Option<Arc<dyn SpillFile>>,
+    file: Option<Arc<dyn SpillFile>>,
     spill: SpillManager,
 }
 
 impl Drop for SpillFileGuard {
     fn drop(&mut self) {
         let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
-        let last = self.last.take();
-        self.spill.remover.later(move || {
+        let last = self.file.take();
+        self.spill.remover.queue_removal(move || {
             // Small, short-lived files are never synced.
             dirty.lock().forget(&path);
             drop(last);
@@ -165,7 +165,7 @@ impl Drop for SpillFileGuard {
 /// A spill file, or a writer or reader of one. `file` must be dropped before `kept`.
 struct GuardedSpillFile<T> {
     file: T,
-    kept: Arc<SpillFileGuard>,
+    guard: Arc<SpillFileGuard>,
 }
 
 impl SpillFile for GuardedSpillFile<Arc<dyn SpillFile>> {
@@ -176,14 +176,14 @@ impl SpillFile for GuardedSpillFile<Arc<dyn SpillFile>> {
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
         Ok(Box::pin(GuardedSpillFile {
             file: self.file.read_stream()?,
-            kept: Arc::clone(&self.kept),
+            guard: Arc::clone(&self.guard),
         }))
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
         Ok(Box::new(GuardedSpillFile {
             file: self.file.open_writer()?,
-            kept: Arc::clone(&self.kept),
+            guard: Arc::clone(&self.guard),
         }))
     }
 }
@@ -198,10 +198,10 @@ impl<T: Stream + Unpin> Stream for GuardedSpillFile<T> {
 
 impl Write for GuardedSpillFile<Box<dyn SpillWriter>> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let SpillFileGuard { path, spill, .. } = &*self.kept;
+        let SpillFileGuard { path, spill, .. } = &*self.guard;
         let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
-        spill.in_turn(path, bytes.len(), |dirty| {
-            dirty.make_room(path, bytes.len())?;
+        spill.write_under_lock(path, bytes.len(), |dirty| {
+            dirty.sync_and_charge(path, bytes.len())?;
             self.file.write(bytes)
         })
     }
@@ -225,14 +225,14 @@ mod tests {
     use super::*;
     use crate::memory::memory_pool::QueryMemoryPool;
 
-    fn written(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
+    fn write_spill_file(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
         let file = disk.create_tmp_file("a test").expect("a file");
         file.open_writer().expect("a writer").write_all(bytes).expect("written");
         file
     }
 
-    fn of_queries(directory: &Path, spill: &SpillManager) -> Arc<DiskManager> {
-        let runtime = crate::sql::runtime(directory, &QueryMemoryPool::new(1), spill.clone());
+    fn query_disk_manager(directory: &Path, spill: &SpillManager) -> Arc<DiskManager> {
+        let runtime = crate::sql::build_runtime(directory, &QueryMemoryPool::new(1), spill.clone());
         Arc::clone(&runtime.expect("a runtime").disk_manager)
     }
 
@@ -253,11 +253,11 @@ mod tests {
     }
 
     #[test]
-    fn a_query_ends_while_the_disk_is_busy_and_its_files_count_until_they_are_gone() {
+    fn dropping_a_spill_file_does_not_block_and_it_counts_until_deleted() {
         let directory = tempfile::tempdir().expect("a directory");
         let spill = SpillManager::new(Some(directory.path().into())).expect("a directory");
-        let file = written(&of_queries(Path::new(""), &spill), b"rows");
-        let left = || (spill.beside(0), files_below(directory.path()).len());
+        let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), b"rows");
+        let left = || (spill.update_disk_limit(0), files_below(directory.path()).len());
         let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
         std::thread::spawn(move || {
             drop(file);
@@ -271,17 +271,17 @@ mod tests {
     }
 
     #[test]
-    fn the_next_query_has_the_room_of_one_that_has_ended() {
+    fn spill_write_waits_for_pending_deletions_to_free_space() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
             (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
-        spill.beside(SPILL_BYTES_MAX - 8);
-        let disk = of_queries(Path::new(""), &spill);
-        let (first, next) = (written(&disk, b"rows"), written(&disk, b""));
+        spill.update_disk_limit(SPILL_BYTES_MAX - 8);
+        let disk = query_disk_manager(Path::new(""), &spill);
+        let (first, next) = (write_spill_file(&disk, b"rows"), write_spill_file(&disk, b""));
         let mut next = next.open_writer().expect("a writer");
         assert!(next.write(b"rows").is_err(), "the control: the first still runs");
         let (go_on, slow) = std::sync::mpsc::channel();
-        spill.remover.later(move || slow.recv().expect("told"));
+        spill.remover.queue_removal(move || slow.recv().expect("told"));
         drop(first);
         let done = runtime.spawn(async move {
             // It runs when this one waits, or has failed.
@@ -292,12 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn little_waits_for_the_disk_however_it_is_spread_over_files() {
+    fn unsynced_spill_bytes_are_bounded_for_any_number_of_files() {
         for files in [1, 7, 100] {
             let bytes = vec![7; 5 * DIRTY_BYTES_MAX / files];
-            let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
+            let all =
+                |disk| (0..files).map(|_| write_spill_file(&disk, &bytes)).collect::<Vec<_>>();
             let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
-            let ours = |at: &Path| of_queries(at, &spill(at));
+            let ours = |at: &Path| query_disk_manager(at, &spill(at));
             assert!(
                 is_bounded(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))),
                 "{files} files"
@@ -310,30 +311,30 @@ mod tests {
     }
 
     #[test]
-    fn other_tasks_go_on_while_one_waits_for_the_disk() {
+    fn blocked_spill_write_does_not_stall_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
             (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
         let (disk, (ran, has_run)) =
-            (of_queries(Path::new(""), &spill), std::sync::mpsc::channel());
+            (query_disk_manager(Path::new(""), &spill), std::sync::mpsc::channel());
         let _at_the_disk = spill.dirty.lock();
         runtime.spawn(async move {
             tokio::spawn(async move { ran.send(()) });
-            written(&disk, b"rows")
+            write_spill_file(&disk, b"rows")
         });
         has_run.recv_timeout(Duration::from_secs(60)).expect("the other task has run");
     }
 
     #[tokio::test]
-    async fn what_was_spilled_is_read_back_and_leaves_nothing() {
+    async fn spilled_data_round_trips_and_its_space_is_released() {
         let spill = SpillManager::new(None).expect("a directory");
         let bytes: Vec<u8> = (0..251).cycle().take(DIRTY_BYTES_MAX + 5).collect();
-        let file = written(&of_queries(Path::new(""), &spill), &bytes);
+        let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), &bytes);
         let read: Vec<_> = file.read_stream().expect("a stream").try_collect().await.expect("read");
         assert!(read.concat() == bytes);
-        assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (bytes.len() as u64, 5));
+        assert_eq!((spill.update_disk_limit(0), spill.dirty.lock().bytes), (bytes.len() as u64, 5));
         drop(file);
         spill.remover.wait_while(|| true);
-        assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (0, 0));
+        assert_eq!((spill.update_disk_limit(0), spill.dirty.lock().bytes), (0, 0));
     }
 }

@@ -57,7 +57,7 @@ const FILTERED_TIMES: usize = 5;
 ///
 /// It disables dynamic filters for aggregates. With several `min` and `max` calls, DataFusion would
 /// filter for only some of them, and the others would miss rows.
-pub(crate) fn config() -> SessionConfig {
+pub(crate) fn base_session_config() -> SessionConfig {
     let mut config = SessionConfig::new().set_str("datafusion.sql_parser.dialect", "PostgreSQL");
     config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     config
@@ -75,7 +75,7 @@ impl TimeSlice {
         Self { rows, since: Instant::now() }
     }
 
-    async fn share(&mut self) {
+    async fn yield_if_due(&mut self) {
         if self.since.elapsed() > TURN_MAX {
             tokio::task::yield_now().await;
             self.since = Instant::now();
@@ -102,7 +102,7 @@ struct ScanDefinition {
 /// A plan node that reads the rows of some files that match a filter.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadExec {
-    read: Arc<ScanDefinition>,
+    definition: Arc<ScanDefinition>,
     /// Dynamic filters from the sorts and joins above, over the projected columns.
     hints: Vec<Arc<dyn PhysicalExpr>>,
     properties: Arc<PlanProperties>,
@@ -125,7 +125,7 @@ impl ReadExec {
             parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
         let schema = Arc::new(table.project(&columns)?);
         let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
-        let statistics = crate::scan::statistics(&schema, &schema, files, one_of);
+        let statistics = crate::scan::estimate_statistics(&schema, &schema, files, one_of);
         let cores = state.config().target_partitions().min(files.len()).max(1);
         let properties = PlanProperties::new(
             EquivalenceProperties::new(schema),
@@ -145,24 +145,26 @@ impl ReadExec {
             pruning: OnceLock::new(),
             statistics,
         };
-        Ok(Self { read: Arc::new(read), hints: Vec::new(), properties })
+        Ok(Self { definition: Arc::new(read), hints: Vec::new(), properties })
     }
 
     /// Returns the total size of the files, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.read.files.iter().map(|file| file.size_bytes).sum()
+    pub(crate) fn total_file_bytes(&self) -> u64 {
+        self.definition.files.iter().map(|file| file.size_bytes).sum()
     }
 
     /// Returns the current dynamic filters, rewritten over the table's columns. They keep all
     /// NULLs, because only the join knows how to treat those.
-    fn hints_now(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+    fn current_dynamic_filters(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
         let in_table = |expr: Arc<dyn PhysicalExpr>| {
             let Some(column) = expr.downcast_ref::<Column>() else {
                 return Ok(Transformed::no(expr));
             };
-            let at = self.read.columns.get(column.index());
+            let at = self.definition.columns.get(column.index());
             let at = *at.ok_or_else(|| internal_datafusion_err!("{column} is not read"))?;
-            Ok(Transformed::yes(Arc::new(Column::new(self.read.table.field(at).name(), at)) as _))
+            Ok(Transformed::yes(
+                Arc::new(Column::new(self.definition.table.field(at).name(), at)) as _
+            ))
         };
         let or_null = |hint, column| -> Arc<dyn PhysicalExpr> {
             Arc::new(BinaryExpr::new(
@@ -185,8 +187,13 @@ impl ReadExec {
 
 impl DisplayAs for ReadExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReadExec: {} parquet files of {} bytes", self.read.files.len(), self.bytes())?;
-        self.read.filter.iter().try_for_each(|filter| write!(f, ", filter={filter}"))
+        write!(
+            f,
+            "ReadExec: {} parquet files of {} bytes",
+            self.definition.files.len(),
+            self.total_file_bytes()
+        )?;
+        self.definition.filter.iter().try_for_each(|filter| write!(f, ", filter={filter}"))
     }
 }
 
@@ -227,7 +234,7 @@ impl ExecutionPlan for ReadExec {
         _: &[Arc<Statistics>],
         _: &StatisticsArgs,
     ) -> Result<Arc<Statistics>> {
-        Ok(Arc::new(self.read.statistics.clone()))
+        Ok(Arc::new(self.definition.statistics.clone()))
     }
 
     /// Accepts dynamic filters as hints, and reports them as not applied.
@@ -246,9 +253,9 @@ impl ExecutionPlan for ReadExec {
 
     fn execute(&self, core: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let cores = self.properties.partitioning.partition_count();
-        let files = self.read.files.iter().skip(core).step_by(cores).cloned().collect();
+        let files = self.definition.files.iter().skip(core).step_by(cores).cloned().collect();
         let next =
-            async |mut part: PartitionReader| Ok(part.next().await?.map(|rows| (rows, part)));
+            async |mut part: PartitionReader| Ok(part.next_batch().await?.map(|rows| (rows, part)));
         let rows =
             futures::stream::try_unfold(PartitionReader::new(self.clone(), files, context)?, next);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), futures::StreamExt::fuse(rows))))

@@ -35,7 +35,7 @@ pub(super) struct PartitionReader {
     scan: ReadExec,
     context: Arc<TaskContext>,
     store: Arc<dyn ObjectStore>,
-    turn: TimeSlice,
+    time_slice: TimeSlice,
     files: std::vec::IntoIter<ScanFile>,
     /// The remaining row groups of the current file.
     groups: VecDeque<(ObjectMeta, ScanRowGroup)>,
@@ -49,16 +49,17 @@ impl PartitionReader {
         files: Vec<ScanFile>,
         context: Arc<TaskContext>,
     ) -> Result<Self> {
-        let store = context.runtime_env().object_store(ObjectStoreUrl::parse(scan.read.url)?)?;
+        let store =
+            context.runtime_env().object_store(ObjectStoreUrl::parse(scan.definition.url)?)?;
         let turn = TimeSlice::new(context.session_config().batch_size());
         let (files, rows) = (files.into_iter(), Box::new(std::iter::empty()));
-        Ok(Self { scan, context, store, turn, files, groups: VecDeque::new(), rows })
+        Ok(Self { scan, context, store, time_slice: turn, files, groups: VecDeque::new(), rows })
     }
 
     /// Returns the next batch of matching rows.
-    pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
+    pub(super) async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
         loop {
-            self.turn.share().await;
+            self.time_slice.yield_if_due().await;
             if let Some(rows) = self.rows.next() {
                 let (rows, schema) =
                     (rows?, Arc::clone(self.scan.properties.eq_properties.schema()));
@@ -68,16 +69,19 @@ impl PartitionReader {
                 let wanted = filter_record_batch(&all, &BooleanArray::from(rows.wanted))?;
                 return Ok(Some(with_addresses(&wanted)?));
             } else if let Some((object, group)) = self.groups.pop_front() {
-                self.begin(&object, &group).await?;
+                self.start_row_group(&object, &group).await?;
             } else if let Some(file) = self.files.next() {
-                self.groups = self.groups_of(file).await?;
+                self.groups = self.load_row_groups(file).await?;
             } else {
                 return Ok(None);
             }
         }
     }
 
-    async fn groups_of(&mut self, file: ScanFile) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
+    async fn load_row_groups(
+        &mut self,
+        file: ScanFile,
+    ) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
         let ScanFile { path, size_bytes: size, columns, .. } = file;
         let (location, last_modified) = (path.into(), Default::default());
         let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
@@ -86,7 +90,7 @@ impl PartitionReader {
         let footer = DFParquetMetadata::new(&*self.store, &object)
             .with_file_metadata_cache(Some(known))
             .with_page_index_policy(Some(PageIndexPolicy::Skip));
-        let (footer, read) = (footer.fetch_metadata().await?, &self.scan.read);
+        let (footer, read) = (footer.fetch_metadata().await?, &self.scan.definition);
         let mut numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
         if read.is_newest_first {
             numbers.reverse();
@@ -98,21 +102,21 @@ impl PartitionReader {
         Ok(numbers.into_iter().map(group).collect())
     }
 
-    fn pruning(&self, by: &Arc<dyn PhysicalExpr>) -> Option<PruningPredicate> {
-        let builder =
-            PruningPredicateBuilder::new().with_file_schema(Arc::clone(&self.scan.read.table));
+    fn pruning_predicate(&self, by: &Arc<dyn PhysicalExpr>) -> Option<PruningPredicate> {
+        let builder = PruningPredicateBuilder::new()
+            .with_file_schema(Arc::clone(&self.scan.definition.table));
         builder.try_build(Arc::clone(by)).ok()
     }
 
     /// Finds the matching rows of a row group, and starts reading them.
-    async fn begin(&mut self, object: &ObjectMeta, group: &ScanRowGroup) -> Result<()> {
-        let read = Arc::clone(&self.scan.read);
-        let by_filter = read.pruning.get_or_init(|| self.pruning(read.filter.as_ref()?));
+    async fn start_row_group(&mut self, object: &ObjectMeta, group: &ScanRowGroup) -> Result<()> {
+        let read = Arc::clone(&self.scan.definition);
+        let by_filter = read.pruning.get_or_init(|| self.pruning_predicate(read.filter.as_ref()?));
         if is_ruled_out(by_filter.as_ref(), group) {
             return Ok(());
         }
-        let hints = self.scan.hints_now()?;
-        if hints.iter().any(|hint| is_ruled_out(self.pruning(hint).as_ref(), group)) {
+        let hints = self.scan.current_dynamic_filters()?;
+        if hints.iter().any(|hint| is_ruled_out(self.pruning_predicate(hint).as_ref(), group)) {
             return Ok(());
         }
         let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload
@@ -120,35 +124,42 @@ impl PartitionReader {
             return exec_err!("{} is not a local file", object.location);
         };
         let hints = hints.iter().map(|hint| ScanPredicate::new(hint, &read.table));
-        let wanted = self.sift((group, &file), &hints.collect::<Result<Vec<_>>>()?).await?;
+        let wanted =
+            self.apply_predicates((group, &file), &hints.collect::<Result<Vec<_>>>()?).await?;
         if wanted.count() > 0 {
-            self.rows =
-                Box::new(group.unpack(&file, (&read.columns, &[]), &wanted, self.turn.rows)?);
+            self.rows = Box::new(group.decode_columns(
+                &file,
+                (&read.columns, &[]),
+                &wanted,
+                self.time_slice.rows,
+            )?);
         }
         Ok(())
     }
 
     /// Applies the predicates, cheapest first. One that fails is retried after all others, so that
     /// only a row that passes those can fail the statement.
-    async fn sift(
+    async fn apply_predicates(
         &mut self,
         (group, file): (&ScanRowGroup, &File),
         hints: &[ScanPredicate],
     ) -> Result<WantedRows> {
-        let conditions = &self.scan.read.conditions;
+        let conditions = &self.scan.definition.conditions;
         let mut all: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
-        all.sort_by_cached_key(|(_, condition)| condition.price(group));
-        let (mut wanted, mut failed) = (WantedRows::all(group.rows()), Vec::new());
+        all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(group));
+        let (mut wanted, mut failed) = (WantedRows::all(group.row_count()), Vec::new());
         for (at, condition) in all {
-            match condition.sift((group, file), &wanted, &mut self.turn).await {
+            match condition.filter_rows((group, file), &wanted, &mut self.time_slice).await {
                 Ok(left) if left.count() == 0 => return Ok(left),
                 Ok(left) => wanted = left,
                 Err(_) => failed.push(at),
             }
         }
         for (_, condition) in conditions.iter().enumerate().filter(|(at, _)| failed.contains(at)) {
-            wanted = condition.sift_strictly((group, file), &wanted, &mut self.turn).await?;
+            wanted = condition
+                .filter_wanted_rows_only((group, file), &wanted, &mut self.time_slice)
+                .await?;
         }
         Ok(wanted)
     }

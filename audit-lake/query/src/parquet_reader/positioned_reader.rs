@@ -20,7 +20,7 @@ pub(super) struct PositionedReader {
 }
 
 impl PositionedReader {
-    pub(super) fn of(file: &File) -> io::Result<Self> {
+    pub(super) fn from_file(file: &File) -> io::Result<Self> {
         Ok(Self { file: Arc::new(file.try_clone()?), at: 0 })
     }
 }

@@ -41,7 +41,7 @@ struct PredicateTerm {
 #[derive(Debug)]
 struct DictionaryResults {
     values: ArrayData,
-    holds: Vec<bool>,
+    matches: Vec<bool>,
 }
 
 impl PredicateTerm {
@@ -53,14 +53,14 @@ impl PredicateTerm {
     }
 
     /// Returns the term's column, if it uses exactly one and is not volatile.
-    fn only_column(&self) -> Option<usize> {
+    fn single_column(&self) -> Option<usize> {
         let [column] = self.columns[..] else { return None };
         (!is_volatile(&self.expr)).then_some(column)
     }
 
     /// Returns a mask of the rows for which the term is true. With `among`, evaluates only those
     /// rows.
-    fn holds(
+    fn evaluate(
         &self,
         columns: impl IntoIterator<Item = ArrayRef>,
         rows: usize,
@@ -82,22 +82,22 @@ impl PredicateTerm {
             .map_or_else(|| said.values().clone(), |known| said.values() & known.inner()))
     }
 
-    fn columns_of(&self, rows: &DecodedBatch) -> Vec<ArrayRef> {
+    fn input_columns(&self, rows: &DecodedBatch) -> Vec<ArrayRef> {
         self.schema.fields().iter().map(|field| rows.column(field)).collect()
     }
 
     /// Like `holds`, but evaluates once per dictionary value if the column has a dictionary of at
     /// most `at_once` values.
-    fn holds_by_values(
+    fn evaluate_by_dictionary(
         &self,
         rows: &DecodedBatch,
         known: &mut Option<DictionaryResults>,
         at_once: usize,
     ) -> Result<BooleanBuffer> {
-        let columns = self.columns_of(rows);
-        let keys = self.only_column().and_then(|_| columns.first()?.as_dictionary_opt());
+        let columns = self.input_columns(rows);
+        let keys = self.single_column().and_then(|_| columns.first()?.as_dictionary_opt());
         let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
-            return self.holds(columns, rows.wanted.len(), None);
+            return self.evaluate(columns, rows.wanted.len(), None);
         };
         let values = keys.values().to_data();
         let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
@@ -105,17 +105,17 @@ impl PredicateTerm {
             None => {
                 let all = concat(&[keys.values(), &new_null_array(&DataType::Utf8, 1)])?;
                 DictionaryResults {
-                    holds: self.holds([all], values.len() + 1, None)?.iter().collect(),
+                    matches: self.evaluate([all], values.len() + 1, None)?.iter().collect(),
                     values,
                 }
             }
         };
-        Ok(known.insert(verdicts).of_rows(keys))
+        Ok(known.insert(verdicts).row_mask(keys))
     }
 
     /// Returns `Some(true)` if the statistics prove the term for all rows: it is a comparison that
     /// holds for both the minimum and the maximum.
-    fn holds_throughout(&self, group: &ScanRowGroup) -> Option<bool> {
+    fn evaluate_on_statistics(&self, group: &ScanRowGroup) -> Option<bool> {
         use Operator::{Gt, GtEq, Lt, LtEq};
         let compared = self.expr.downcast_ref::<BinaryExpr>()?;
         let column = compared.left().downcast_ref::<Column>()?.name().into();
@@ -123,18 +123,18 @@ impl PredicateTerm {
         let is_ordered = matches!(compared.op(), Lt | LtEq | Gt | GtEq)
             && compared.right().is::<Literal>()
             && matches!(kind, DataType::Int64 | DataType::Timestamp(..))
-            && !group.may_have_nulls(self.only_column()?);
+            && !group.may_have_nulls(self.single_column()?);
         let ends =
             is_ordered.then(|| group.min_values(&column).zip(group.max_values(&column)))??;
         let ends = concat(&[&ends.0, &ends.1]).ok()?;
-        Some(self.holds([ends], 2, None).ok()?.count_set_bits() == 2)
+        Some(self.evaluate([ends], 2, None).ok()?.count_set_bits() == 2)
     }
 }
 
 impl DictionaryResults {
-    fn of_rows(&self, rows: &Int32DictionaryArray) -> BooleanBuffer {
+    fn row_mask(&self, rows: &Int32DictionaryArray) -> BooleanBuffer {
         let keys = rows.keys().values();
-        let of_key = |key: &i32| self.holds.get(key.cast_unsigned() as usize) == Some(&true);
+        let of_key = |key: &i32| self.matches.get(key.cast_unsigned() as usize) == Some(&true);
         let word = |keys: &[i32]| match keys {
             // In sorted files, adjacent keys are usually equal.
             [first, rest @ ..] if keys.starts_with(rest) => u64::from(of_key(first)) * u64::MAX,
@@ -142,7 +142,7 @@ impl DictionaryResults {
         };
         let holds =
             BooleanBuffer::new(keys.chunks(u64::BITS as usize).map(word).collect(), 0, keys.len());
-        match (rows.nulls(), self.holds.last()) {
+        match (rows.nulls(), self.matches.last()) {
             (None, _) => holds,
             (Some(known), Some(true)) => &holds | &!known.inner(),
             (Some(known), _) => &holds & known.inner(),
@@ -151,8 +151,8 @@ impl DictionaryResults {
 
     /// Returns the result for the whole row group, if it is the same for all rows. A non-empty
     /// dictionary holds every value in its row group.
-    fn of_all(&self, may_have_nulls: bool) -> Option<bool> {
-        let (null, values) = self.holds.split_last()?;
+    fn uniform_result(&self, may_have_nulls: bool) -> Option<bool> {
+        let (null, values) = self.matches.split_last()?;
         let first = values.first()?;
         values.iter().chain(may_have_nulls.then_some(null)).all(|it| it == first).then_some(*first)
     }
@@ -165,7 +165,7 @@ pub(super) struct ScanPredicate {
     /// The disjuncts of the predicate.
     terms: Vec<PredicateTerm>,
     /// The number of rows evaluated. `removed` counts those that were rejected.
-    asked: AtomicU64,
+    evaluated: AtomicU64,
     removed: AtomicU64,
 }
 
@@ -174,85 +174,90 @@ impl ScanPredicate {
     pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
         let terms = split_disjunction(expr).into_iter().map(|term| PredicateTerm::new(term, table));
         let (whole, terms) = (PredicateTerm::new(expr, table)?, terms.collect::<Result<_>>()?);
-        Ok(Self { whole, terms, asked: AtomicU64::new(2), removed: AtomicU64::new(1) })
+        Ok(Self { whole, terms, evaluated: AtomicU64::new(2), removed: AtomicU64::new(1) })
     }
 
     /// Returns the estimated cost per rejected row, in thousandths of a byte. The cheapest
     /// predicate is evaluated first.
-    pub(super) fn price(&self, group: &ScanRowGroup) -> u64 {
-        let bytes: u64 = self.whole.columns.iter().map(|column| group.bytes(*column)).sum();
-        let each = bytes.saturating_mul(1_000) / (group.rows() as u64).max(1) + ROW_BYTES * 1_000;
-        let [asked, removed] = [&self.asked, &self.removed].map(|it| it.load(Ordering::Relaxed));
+    pub(super) fn cost_per_rejected_row(&self, group: &ScanRowGroup) -> u64 {
+        let bytes: u64 = self.whole.columns.iter().map(|column| group.column_bytes(*column)).sum();
+        let each =
+            bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1) + ROW_BYTES * 1_000;
+        let [asked, removed] =
+            [&self.evaluated, &self.removed].map(|it| it.load(Ordering::Relaxed));
         each.saturating_mul(asked) / removed.max(1)
     }
 
     /// Returns the `wanted` rows that satisfy the predicate. Other rows are evaluated too, so an
     /// error may come from an unwanted row.
-    pub(super) async fn sift(
+    pub(super) async fn filter_rows(
         &self,
         (group, file): (&ScanRowGroup, &File),
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
-        let left = self.sifted((group, file), wanted, turn).await?;
-        self.asked.fetch_add(wanted.count() as u64, Ordering::Relaxed);
+        let left = self.filter_by_terms((group, file), wanted, turn).await?;
+        self.evaluated.fetch_add(wanted.count() as u64, Ordering::Relaxed);
         self.removed.fetch_add((wanted.count() - left.count()) as u64, Ordering::Relaxed);
         Ok(left)
     }
 
-    async fn sifted(
+    async fn filter_by_terms(
         &self,
         (group, file): (&ScanRowGroup, &File),
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
-        if self.terms.iter().any(|term| term.holds_throughout(group) == Some(true)) {
+        if self.terms.iter().any(|term| term.evaluate_on_statistics(group) == Some(true)) {
             return Ok(wanted.clone());
         }
-        let as_keys = self.terms.iter().filter_map(PredicateTerm::only_column);
+        let as_keys = self.terms.iter().filter_map(PredicateTerm::single_column);
         let as_keys: Vec<usize> = as_keys.filter(|column| group.is_dictionary(*column)).collect();
         let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
-        for rows in group.unpack(file, (&self.whole.columns, &as_keys), wanted, turn.rows)? {
+        for rows in
+            group.decode_columns(file, (&self.whole.columns, &as_keys), wanted, turn.rows)?
+        {
             let (rows, mut is_open) = (rows?, false);
             let mut holds = BooleanBuffer::new_unset(rows.wanted.len());
             for (term, known) in self.terms.iter().zip(&mut known) {
-                holds = &holds | &term.holds_by_values(&rows, known, turn.rows)?;
+                holds = &holds | &term.evaluate_by_dictionary(&rows, known, turn.rows)?;
                 let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
-                match of_all.and_then(|(known, column)| known.of_all(group.may_have_nulls(*column)))
+                match of_all
+                    .and_then(|(known, column)| known.uniform_result(group.may_have_nulls(*column)))
                 {
                     Some(true) => return Ok(wanted.clone()),
                     of_all => is_open |= of_all.is_none(),
                 }
-                turn.share().await;
+                turn.yield_if_due().await;
             }
             if !is_open {
                 return Ok(WantedRows::none());
             }
             kept.append_buffer(&holds);
         }
-        Ok(wanted.and(&kept.finish()))
+        Ok(wanted.intersect(&kept.finish()))
     }
 
-    /// Like `sift`, but evaluates the predicate as written and only on the `wanted` rows. An error
+    /// Like `filter_rows`, but evaluates the predicate as written and only on the `wanted` rows. An error
     /// therefore fails the statement.
-    pub(super) async fn sift_strictly(
+    pub(super) async fn filter_wanted_rows_only(
         &self,
         (group, file): (&ScanRowGroup, &File),
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
         let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
-        for rows in group.unpack(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
+        for rows in group.decode_columns(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
             let rows = rows?;
-            let columns = self.whole.columns_of(&rows);
-            kept.append_buffer(&self.whole.holds(
+            let columns = self.whole.input_columns(&rows);
+            kept.append_buffer(&self.whole.evaluate(
                 columns,
                 rows.wanted.len(),
                 Some(&rows.wanted),
             )?);
-            turn.share().await;
+            turn.yield_if_due().await;
         }
-        Ok(wanted.and(&kept.finish()))
+        Ok(wanted.intersect(&kept.finish()))
     }
 }

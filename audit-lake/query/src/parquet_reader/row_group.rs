@@ -46,39 +46,40 @@ impl DecodedBatch {
 }
 
 impl ScanRowGroup {
-    fn said(&self) -> &RowGroupMetaData {
+    fn metadata(&self) -> &RowGroupMetaData {
         self.footer.row_group(self.number)
     }
 
-    pub(super) fn rows(&self) -> usize {
-        usize::try_from(self.said().num_rows()).unwrap_or(0)
+    pub(super) fn row_count(&self) -> usize {
+        usize::try_from(self.metadata().num_rows()).unwrap_or(0)
     }
 
     /// Returns a column's chunk, or `None` if the column is missing from the file or is nested.
-    fn chunk(&self, column: usize) -> Option<&ColumnChunkMetaData> {
+    fn column_chunk(&self, column: usize) -> Option<&ColumnChunkMetaData> {
         let name = std::slice::from_ref(self.table.field(column).name());
-        self.said().columns().iter().find(|chunk| chunk.column_path().parts() == name)
+        self.metadata().columns().iter().find(|chunk| chunk.column_path().parts() == name)
     }
 
     /// Returns a column's uncompressed size, in bytes.
-    pub(super) fn bytes(&self, column: usize) -> u64 {
-        self.chunk(column).map_or(0, |chunk| chunk.uncompressed_size().unsigned_abs())
+    pub(super) fn column_bytes(&self, column: usize) -> u64 {
+        self.column_chunk(column).map_or(0, |chunk| chunk.uncompressed_size().unsigned_abs())
     }
 
     pub(super) fn may_have_nulls(&self, column: usize) -> bool {
-        self.chunk(column).and_then(|chunk| chunk.statistics()?.null_count_opt()) != Some(0)
+        self.column_chunk(column).and_then(|chunk| chunk.statistics()?.null_count_opt()) != Some(0)
     }
 
     /// Returns true if a column holds strings and is entirely dictionary-encoded.
     pub(super) fn is_dictionary(&self, column: usize) -> bool {
-        let encodings = self.chunk(column).and_then(|chunk| chunk.page_encoding_stats_mask());
+        let encodings =
+            self.column_chunk(column).and_then(|chunk| chunk.page_encoding_stats_mask());
         *self.table.field(column).data_type() == DataType::Utf8
             && encodings.is_some_and(|all| all.is_only(Encoding::RLE_DICTIONARY))
     }
 
     /// Decodes `columns` for the wanted rows, in batches of `at_once`. The columns in `as_keys`
     /// stay dictionary-encoded.
-    pub(super) fn unpack(
+    pub(super) fn decode_columns(
         &self,
         file: &File,
         (columns, as_keys): (&[usize], &[usize]),
@@ -96,19 +97,18 @@ impl ScanRowGroup {
         let options = ArrowReaderOptions::new().with_schema(schema);
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
         let there = columns.iter().copied().filter(|column| *column < self.columns);
-        let mut reader =
-            ParquetRecordBatchReaderBuilder::new_with_metadata(PositionedReader::of(file)?, footer)
-                .with_row_groups(vec![self.number])
-                .with_projection(ProjectionMask::roots(
-                    self.footer.file_metadata().schema_descr(),
-                    there,
-                ))
-                .with_row_selection(wanted.selection())
-                // The mask policy decodes skipped rows beyond the batch size, however long they
-                // are.
-                .with_row_selection_policy(RowSelectionPolicy::Selectors)
-                .with_batch_size(at_once)
-                .build()?;
+        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(
+            PositionedReader::from_file(file)?,
+            footer,
+        )
+        .with_row_groups(vec![self.number])
+        .with_projection(ProjectionMask::roots(self.footer.file_metadata().schema_descr(), there))
+        .with_row_selection(wanted.selection())
+        // The mask policy decodes skipped rows beyond the batch size, however long they
+        // are.
+        .with_row_selection_policy(RowSelectionPolicy::Selectors)
+        .with_batch_size(at_once)
+        .build()?;
         let (flags, mut at) = (wanted.flags().clone(), 0);
         Ok(std::iter::from_fn(move || {
             let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
@@ -133,11 +133,11 @@ impl ScanRowGroup {
 
 impl PruningStatistics for ScanRowGroup {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.statistics(column)?.row_group_mins([self.said()]).ok()
+        self.statistics(column)?.row_group_mins([self.metadata()]).ok()
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.statistics(column)?.row_group_maxes([self.said()]).ok()
+        self.statistics(column)?.row_group_maxes([self.metadata()]).ok()
     }
 
     fn num_containers(&self) -> usize {
@@ -145,11 +145,11 @@ impl PruningStatistics for ScanRowGroup {
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        Some(Arc::new(self.statistics(column)?.row_group_null_counts([self.said()]).ok()?))
+        Some(Arc::new(self.statistics(column)?.row_group_null_counts([self.metadata()]).ok()?))
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {
-        Some(Arc::new(UInt64Array::from(vec![self.rows() as u64])))
+        Some(Arc::new(UInt64Array::from(vec![self.row_count() as u64])))
     }
 
     fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {

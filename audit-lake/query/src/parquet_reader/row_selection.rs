@@ -41,7 +41,7 @@ impl WantedRows {
     }
 
     /// Returns the intersection with `kept`, which has one flag per decoded row.
-    pub(super) fn and(&self, kept: &BooleanBuffer) -> Self {
+    pub(super) fn intersect(&self, kept: &BooleanBuffer) -> Self {
         let (kept, mut at) = (&self.flags & kept, 0);
         let mut spans: Vec<Range<usize>> = Vec::new();
         let mut flags = BooleanBufferBuilder::new(0);
@@ -68,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_what_each_condition_kept() {
+    fn intersection_keeps_exactly_the_rows_that_pass_every_condition() {
         let unpacked =
             |wanted: &WantedRows| wanted.spans.iter().cloned().flatten().collect::<Vec<_>>();
         let conditions: [fn(usize) -> bool; 4] =
             [|row| row % 500 < 300, |row| row % 3 != 1, |row| row % 50 < 2, |row| row > 777];
         let mut wanted = WantedRows::all(5_000);
         for (at, holds) in conditions.iter().enumerate() {
-            wanted = wanted.and(&unpacked(&wanted).into_iter().map(holds).collect());
+            wanted = wanted.intersect(&unpacked(&wanted).into_iter().map(holds).collect());
             let rows = unpacked(&wanted);
             let left: Vec<usize> = wanted.flags().set_indices().map(|at| rows[at]).collect();
             let due = (0..5_000).filter(|row| conditions[..=at].iter().all(|holds| holds(*row)));

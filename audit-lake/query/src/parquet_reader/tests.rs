@@ -41,7 +41,7 @@ fn row(n: i64) -> RecordRow {
 
 /// Returns two sessions with the same rows: one in files with small row groups and pages, and one
 /// in memory. The first file has column version 1.
-fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
+fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let lake = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
     let rows: Vec<RecordRow> = (0..FILES * FILE_ROWS).map(row).collect();
@@ -73,10 +73,10 @@ fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     };
     let files = Arc::new((0..).zip(rows.chunks(FILE_ROWS as usize)).map(file).collect());
     let snapshot = Arc::new(LakeSnapshot { files, ..LakeSnapshot::default() });
-    let config = config().with_batch_size(at_once).with_target_partitions(2);
+    let config = base_session_config().with_batch_size(at_once).with_target_partitions(2);
     let [read, kept] = [(); 2].map(|()| SessionContext::new_with_config(config.clone()));
     register_stores(&read.runtime_env(), lake.path()).expect("known");
-    let files = LakeTableProvider::of(snapshot, RowSubset::Records, columns::schema());
+    let files = LakeTableProvider::from_snapshot(snapshot, RowSubset::Records, columns::schema());
     read.register_table("r", Arc::new(files)).expect("a table");
     let all =
         MemTable::try_new(columns::schema(), vec![vec![columns::batch(&rows).expect("a batch")]]);
@@ -84,21 +84,21 @@ fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     (lake, [read, kept])
 }
 
-async fn answer(session: &SessionContext, sql: &str) -> Result<(usize, String)> {
+async fn run_query(session: &SessionContext, sql: &str) -> Result<(usize, String)> {
     let rows = session.sql(sql).await?.collect().await?;
     let rows: Vec<RecordBatch> = rows.into_iter().filter(|rows| rows.num_rows() > 0).collect();
     Ok((rows.iter().map(RecordBatch::num_rows).sum(), pretty_format_batches(&rows)?.to_string()))
 }
 
 /// Compares both sessions on each statement, and returns the number of statements that return rows.
-async fn alike(statements: &[String]) -> usize {
+async fn assert_same_results(statements: &[String]) -> usize {
     let mut with_rows = 0;
     for at_once in [7, 2_048] {
-        let (_lake, [read, kept]) = both(at_once);
+        let (_lake, [read, kept]) = file_and_memory_sessions(at_once);
         with_rows = 0;
         for sql in statements {
-            let due = answer(&kept, sql).await.expect(sql);
-            assert_eq!(answer(&read, sql).await.expect(sql), due, "{at_once} at once: {sql}");
+            let due = run_query(&kept, sql).await.expect(sql);
+            assert_eq!(run_query(&read, sql).await.expect(sql), due, "{at_once} at once: {sql}");
             with_rows += usize::from(due.0 > 0);
         }
     }
@@ -125,7 +125,7 @@ const CONDITIONS: [&str; 16] = [
 ];
 
 #[tokio::test]
-async fn filters_want_the_rows_that_they_want_in_memory() {
+async fn filters_on_parquet_select_the_same_rows_as_in_memory() {
     let mut filters: Vec<String> = CONDITIONS.map(str::to_owned).into();
     for (at, one) in CONDITIONS.iter().enumerate() {
         let [two, three] = [5, 9].map(|step| CONDITIONS[(at + step) % CONDITIONS.len()]);
@@ -138,11 +138,14 @@ async fn filters_want_the_rows_that_they_want_in_memory() {
     let select = |filter| {
         format!("SELECT lake_index, principal, facts, rows FROM r WHERE {filter} ORDER BY 1")
     };
-    assert!(alike(&filters.iter().map(select).collect::<Vec<_>>()).await > 55, "the control");
+    assert!(
+        assert_same_results(&filters.iter().map(select).collect::<Vec<_>>()).await > 55,
+        "the control"
+    );
 }
 
 #[tokio::test]
-async fn what_sorts_and_joins_hint_at_changes_no_answer() {
+async fn dynamic_filters_of_sorts_and_joins_do_not_change_results() {
     let few = "(SELECT * FROM r WHERE lake_index % 211 = 0)";
     let statements = [
         "SELECT count(*) FROM r".to_owned(),
@@ -164,41 +167,44 @@ async fn what_sorts_and_joins_hint_at_changes_no_answer() {
          SELECT count(*) FROM up"
             .to_owned(),
     ];
-    assert_eq!(alike(&statements).await, statements.len());
+    assert_eq!(assert_same_results(&statements).await, statements.len());
 }
 
 #[tokio::test]
-async fn only_a_row_that_is_wanted_otherwise_fails_a_statement() {
-    let (_lake, [read, kept]) = both(64);
+async fn predicate_error_counts_only_for_rows_that_pass_the_other_filters() {
+    let (_lake, [read, kept]) = file_and_memory_sessions(64);
     let count = |filter: &str| format!("SELECT count(*) FROM r WHERE {filter}");
     let guarded = count("CAST(reason AS bigint) + 1 > 0 AND reason <> 'words'");
-    let due = answer(&kept, &count("reason <> 'words'")).await.expect("counted");
-    assert_eq!(answer(&read, &guarded).await.expect("guarded"), due);
-    let error = answer(&read, &count("CAST(reason AS bigint) + 1 > 0 AND tls")).await;
+    let due = run_query(&kept, &count("reason <> 'words'")).await.expect("counted");
+    assert_eq!(run_query(&read, &guarded).await.expect("guarded"), due);
+    let error = run_query(&read, &count("CAST(reason AS bigint) + 1 > 0 AND tls")).await;
     assert!(error.expect_err("the control").to_string().contains("'words'"));
 }
 
 #[tokio::test]
-async fn what_is_drawn_is_drawn_for_each_row() {
-    let (_lake, [read, _]) = both(2_048);
+async fn volatile_predicate_is_evaluated_for_each_row() {
+    let (_lake, [read, _]) = file_and_memory_sessions(2_048);
     let sql = "SELECT 1 FROM r WHERE length(environment) * random() < 2 GROUP BY lake_index / 50";
-    assert_eq!(answer(&read, sql).await.expect("drawn").0, (FILES * FILE_ROWS / 50) as usize);
+    assert_eq!(run_query(&read, sql).await.expect("drawn").0, (FILES * FILE_ROWS / 50) as usize);
 }
 
 #[tokio::test]
-async fn what_footers_rule_out_is_not_unpacked() {
-    let (lake, [read, kept]) = both(64);
+async fn row_groups_pruned_by_statistics_are_not_decoded() {
+    let (lake, [read, kept]) = file_and_memory_sessions(64);
     let oldest = lake.path().join(DIRECTORY).join("0.parquet");
     let mut bytes = std::fs::read(&oldest).expect("read");
     // Corrupt the first pages, which follow the four-byte magic number.
     bytes[4..2_000].fill(0xff);
     std::fs::write(oldest, bytes).expect("written");
-    answer(&read, "SELECT * FROM r").await.expect_err("the control");
+    run_query(&read, "SELECT * FROM r").await.expect_err("the control");
     for sql in [
         "SELECT count(*) FROM r",
         "SELECT * FROM r WHERE \"at\" > to_timestamp_micros(1400000) ORDER BY lake_index",
         "SELECT * FROM r WHERE source = 'edge-4' ORDER BY lake_index",
     ] {
-        assert_eq!(answer(&read, sql).await.expect(sql), answer(&kept, sql).await.expect(sql));
+        assert_eq!(
+            run_query(&read, sql).await.expect(sql),
+            run_query(&kept, sql).await.expect(sql)
+        );
     }
 }

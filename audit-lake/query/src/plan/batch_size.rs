@@ -29,11 +29,11 @@ pub(crate) struct BatchSizeOverride(Arc<TaskContext>);
 
 impl BatchSizeOverride {
     /// Uses the task context of this session.
-    pub(crate) fn of(state: &SessionState) -> Self {
+    pub(crate) fn from_session(state: &SessionState) -> Self {
         Self(state.task_ctx())
     }
 
-    pub(crate) fn rows(&self) -> usize {
+    pub(crate) fn batch_size(&self) -> usize {
         self.0.session_config().batch_size()
     }
 }
@@ -52,8 +52,8 @@ impl ExecutionStrategy for BatchSizeOverride {
 }
 
 /// Returns the batch size for `plan`, in a session whose default batch size is `rule`.
-pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
-    let long = long_values(plan)?;
+pub(crate) fn for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
+    let long = long_value_sizes(plan)?;
     if !long.is_none() || rule != ROWS_AT_ONCE {
         return Ok(long.rows_at_once().min(rule));
     }
@@ -64,7 +64,7 @@ pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
             _ => false,
         })
     };
-    let mut has_long = !FunctionSizeLimits::of(plan)?.is_empty();
+    let mut has_long = !FunctionSizeLimits::from_plan(plan)?.is_empty();
     plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {
             has_long |= expr.exists(is_long)?;
@@ -75,16 +75,16 @@ pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
 }
 
 /// Returns the sizes of the long values that a plan may read.
-fn long_values(plan: &LogicalPlan) -> Result<LongValueSizes> {
+fn long_value_sizes(plan: &LogicalPlan) -> Result<LongValueSizes> {
     let mut long = LongValueSizes::default();
     plan.apply_with_subqueries(|node| {
         if let LogicalPlan::TableScan(scan) = node
             && let Ok(table) = source_as_provider(&scan.source)
         {
             if let Some(barrier) = table.downcast_ref::<SecurityBarrier>() {
-                long = long.and(long_values(barrier.plan())?);
+                long = long.and(long_value_sizes(barrier.plan())?);
             } else if let Some(files) = table.downcast_ref::<LakeTableProvider>() {
-                long = long.and(files.long_values(scan.projection.as_ref(), &scan.filters)?);
+                long = long.and(files.long_value_sizes(scan.projection.as_ref(), &scan.filters)?);
             }
         }
         Ok(TreeNodeRecursion::Continue)

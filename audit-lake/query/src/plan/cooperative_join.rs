@@ -36,7 +36,7 @@ impl PhysicalOptimizerRule for CooperativeJoins {
         plan: Arc<dyn ExecutionPlan>,
         _config: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(plan.transform_up(pace)?.data)
+        Ok(plan.transform_up(make_join_cooperative)?.data)
     }
 
     fn name(&self) -> &str {
@@ -48,7 +48,9 @@ impl PhysicalOptimizerRule for CooperativeJoins {
     }
 }
 
-fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn make_join_cooperative(
+    plan: Arc<dyn ExecutionPlan>,
+) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let children: Vec<_> = plan.children().into_iter().map(Arc::clone).collect();
     match <[_; 2]>::try_from(children) {
         // The first child is the build side; the second is the probe side.
@@ -76,7 +78,13 @@ impl ExecutionStrategy for SlicedProbe {
     ) -> Result<SendableRecordBatchStream> {
         let input = input.execute(partition, context)?;
         let (rest, handed_on) = (None, None);
-        Ok(Box::pin(SliceStream { input, rest, rows: FIRST_ROWS, handed_on, turn: Instant::now() }))
+        Ok(Box::pin(SliceStream {
+            input,
+            rest,
+            rows: FIRST_ROWS,
+            last_slice: handed_on,
+            last_yield: Instant::now(),
+        }))
     }
 }
 
@@ -87,15 +95,15 @@ struct SliceStream {
     /// The number of rows in the next slice.
     rows: usize,
     /// The time and row count of the last slice.
-    handed_on: Option<(Instant, usize)>,
+    last_slice: Option<(Instant, usize)>,
     /// The time of the last yield.
-    turn: Instant,
+    last_yield: Instant,
 }
 
 impl SliceStream {
     /// Grows the slices while the join is fast, and shrinks them when it is slow.
-    fn adjust(&mut self, now: Instant) {
-        let Some((at, rows)) = self.handed_on.take() else { return };
+    fn adjust_slice_size(&mut self, now: Instant) {
+        let Some((at, rows)) = self.last_slice.take() else { return };
         let took = now.duration_since(at);
         if took > PART_MAX {
             let times = usize::try_from(took.as_millis() / PART_MAX.as_millis());
@@ -111,9 +119,9 @@ impl Stream for SliceStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let now = Instant::now();
-        self.adjust(now);
-        if now.duration_since(self.turn) > TURN_MAX {
-            self.turn = now;
+        self.adjust_slice_size(now);
+        if now.duration_since(self.last_yield) > TURN_MAX {
+            self.last_yield = now;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -128,7 +136,7 @@ impl Stream for SliceStream {
         if rows < batch.num_rows() {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));
         }
-        self.handed_on = Some((now, rows));
+        self.last_slice = Some((now, rows));
         Poll::Ready(Some(Ok(batch.slice(0, rows))))
     }
 }
@@ -147,7 +155,7 @@ mod tests {
     use super::*;
 
     /// Runs a cross join on a single thread, and counts how often another task gets to run.
-    async fn turns(paced: bool) -> usize {
+    async fn count_yields(paced: bool) -> usize {
         let config = SessionConfig::new().with_target_partitions(1);
         let plain = SessionContext::new_with_config(config).state();
         let mut state = SessionStateBuilder::new_from_existing(plain);
@@ -171,8 +179,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_get_their_turn_while_a_join_works() {
-        let (without, with) = (turns(false).await, turns(true).await);
+    async fn paced_join_yields_to_other_tasks() {
+        let (without, with) = (count_yields(false).await, count_yields(true).await);
         assert!(with > without, "{with} turns, {without} without pacing");
     }
 }

@@ -33,27 +33,32 @@ pub struct JoinMeasurement {
 
 /// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
 /// in a recursive query, is left as written.
-pub async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
+pub async fn measure_joins(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
     let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
     scales.state.config_mut().options_mut().optimizer.join_reordering = false;
     for place in 0.. {
         let mut found = None;
-        plan = with_join(plan, place, |join| Ok(LogicalPlan::Join(found.insert(join).clone())))?;
+        plan = replace_nth_join(plan, place, |join| {
+            Ok(LogicalPlan::Join(found.insert(join).clone()))
+        })?;
         let Some(join) = found else { break };
-        match scales.smaller(&join).await {
+        match scales.smaller_side(&join).await {
             Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
             Ok(Some(BuildSide::Right)) if !join.null_aware => {
-                plan = with_join(plan, place, swapped)?
+                plan = replace_nth_join(plan, place, swap_sides)?
             }
             Ok(Some(_)) | Err(_) => {}
         }
     }
-    Ok(JoinMeasurement { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
+    Ok(JoinMeasurement {
+        plan: Some(scales.plan_locally(&plan).await?),
+        row_bytes: scales.row_bytes,
+    })
 }
 
 /// Replaces the join at position `place` in a post-order traversal.
-fn with_join(
+fn replace_nth_join(
     plan: LogicalPlan,
     place: usize,
     mut replace: impl FnMut(Join) -> Result<LogicalPlan>,
@@ -69,7 +74,7 @@ fn with_join(
 }
 
 /// Returns an equivalent plan with the join's sides swapped.
-fn swapped(join: Join) -> Result<LogicalPlan> {
+fn swap_sides(join: Join) -> Result<LogicalPlan> {
     let (left, right, join_type) = (join.right, join.left, join.join_type.swap());
     let schema = build_join_schema(left.schema(), right.schema(), &join_type)?.into();
     let on = join.on.into_iter().map(|(left, right)| (right, left)).collect();
@@ -92,13 +97,13 @@ struct JoinMeasurer {
 
 impl JoinMeasurer {
     /// Plans for local execution, because a plan for workers would be optimized again.
-    async fn plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+    async fn plan_locally(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
         DistributingPlanner(Arc::default()).create_physical_plan(plan, &self.state).await
     }
 
     /// Returns the smaller side, or `None` if neither fits in memory.
-    async fn smaller(&mut self, join: &Join) -> Result<Option<BuildSide>> {
-        let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
+    async fn smaller_side(&mut self, join: &Join) -> Result<Option<BuildSide>> {
+        let sides = [self.plan_locally(&join.left).await?, self.plan_locally(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
         let [left, right] = SemiJoinDedup::wrap_lookup_side(join.join_type, sides, whole)
             .map(|side| execute_stream(side, self.state.task_ctx()));

@@ -21,7 +21,7 @@ pub(crate) struct PinSnapshot;
 
 impl AnalyzerRule for PinSnapshot {
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
-        Ok(at_one_moment(plan, &mut None)?.data)
+        Ok(pin_scans(plan, &mut None)?.data)
     }
 
     fn name(&self) -> &str {
@@ -31,23 +31,23 @@ impl AnalyzerRule for PinSnapshot {
 
 /// Pins the plan's scans to the snapshot `now`. If `now` is `None`, sets it to the current
 /// snapshot.
-pub fn at_one_moment(
+pub fn pin_scans(
     plan: LogicalPlan,
     now: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::TableScan(scan) => shown(scan, now),
+        LogicalPlan::TableScan(scan) => pin_table_scan(scan, now),
         node => Ok(Transformed::no(node)),
     })
 }
 
-fn shown(
+fn pin_table_scan(
     mut scan: TableScan,
     now: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let provider = source_as_provider(&scan.source).ok();
     if let Some(barrier) = provider.as_ref().and_then(|it| it.downcast_ref::<SecurityBarrier>()) {
-        let behind = at_one_moment(barrier.plan().clone(), now)?;
+        let behind = pin_scans(barrier.plan().clone(), now)?;
         if behind.transformed {
             scan.source = provider_as_source(Arc::new(SecurityBarrier::new(behind.data)));
         }
@@ -56,13 +56,13 @@ fn shown(
     let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<LakeTableProvider>());
     // A scan that already has a snapshot was pinned earlier, together with the rest of the
     // statement.
-    let Some((files, lake)) = files.and_then(|files| Some((files, files.lake()?))) else {
+    let Some((files, lake)) = files.and_then(|files| Some((files, files.unpinned_lake()?))) else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
     let snapshot = match now {
         Some(now) => Arc::clone(now),
         None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store)?))),
     };
-    scan.source = provider_as_source(Arc::new(files.at(snapshot)));
+    scan.source = provider_as_source(Arc::new(files.pinned_to(snapshot)));
     Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
 }

@@ -14,7 +14,7 @@ pub struct LakeReadFlag(AtomicBool);
 
 impl LakeReadFlag {
     /// Notes that the session with this configuration reads the lake, or is about to.
-    pub(crate) fn note(config: &SessionConfig) {
+    pub(crate) fn set_in_config(config: &SessionConfig) {
         // The lake's internal queries have no flag, and are not recorded.
         if let Some(asking) = config.get_extension::<Self>() {
             asking.set();
@@ -27,7 +27,7 @@ impl LakeReadFlag {
     }
 
     /// Installs a new flag in the configuration, and returns it.
-    pub fn of(config: &mut SessionConfig) -> Arc<Self> {
+    pub fn install(config: &mut SessionConfig) -> Arc<Self> {
         let asking = Arc::<Self>::default();
         config.set_extension(Arc::clone(&asking));
         asking

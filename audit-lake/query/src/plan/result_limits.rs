@@ -56,7 +56,7 @@ const SHORT: &[&str] = &[
 
 /// Returns the batch size for a statement whose SQL and parameters total `bytes`. Each constant is
 /// repeated for every row of a batch.
-pub fn rows_at_once(bytes: usize) -> usize {
+pub fn batch_size_for(bytes: usize) -> usize {
     (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, ROWS_AT_ONCE)
 }
 
@@ -69,7 +69,7 @@ impl AnalyzerRule for LimitResultSizes {
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         let mut calls = 0;
         plan.apply_with_subqueries(|node| {
-            let schema = inputs(node);
+            let schema = input_schema(node);
             node.apply_expressions(|expr| {
                 expr.apply(|expr| {
                     calls += usize::from(may_be_long(expr, &schema));
@@ -82,9 +82,9 @@ impl AnalyzerRule for LimitResultSizes {
         }
         let bytes_max = RESULTS_BYTES_MAX / calls;
         let bounded = plan.transform_up_with_subqueries(|node| {
-            let schema = inputs(&node);
+            let schema = input_schema(&node);
             node.map_expressions(|expr| {
-                expr.transform_up(|expr| Ok(bounded(expr, &schema, bytes_max)))
+                expr.transform_up(|expr| Ok(add_size_limit(expr, &schema, bytes_max)))
             })
         })?;
         Ok(bounded.data)
@@ -101,7 +101,7 @@ impl AnalyzerRule for LimitResultSizes {
 pub(crate) struct FunctionSizeLimits(BTreeMap<String, usize>);
 
 impl FunctionSizeLimits {
-    pub(crate) fn of(plan: &LogicalPlan) -> Result<Self> {
+    pub(crate) fn from_plan(plan: &LogicalPlan) -> Result<Self> {
         let mut bounds = Self::default();
         let mut note = |expr: &Expr| {
             if let Expr::ScalarFunction(call) = expr
@@ -120,14 +120,14 @@ impl FunctionSizeLimits {
     }
 
     /// Wraps `functions` with the limits that they have in the plan.
-    pub(crate) fn around(
+    pub(crate) fn wrap_functions(
         &self,
         functions: impl Iterator<Item = Arc<ScalarUDF>>,
     ) -> impl Iterator<Item = Arc<ScalarUDF>> {
         functions.chain([Arc::new(IdentityUdf::new().into())]).map(|call| {
             match self.0.get(call.name()) {
                 Some(&bytes_max) => {
-                    Arc::new(SizeLimitedUdf { call, bytes_max, unfolded: None }.into())
+                    Arc::new(SizeLimitedUdf { call, bytes_max, volatile_signature: None }.into())
                 }
                 None => call,
             }
@@ -136,7 +136,7 @@ impl FunctionSizeLimits {
 }
 
 /// Returns the schema against which a node's expressions resolve.
-pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
+pub(crate) fn input_schema(node: &LogicalPlan) -> DFSchema {
     match &node.inputs()[..] {
         [] => node.schema().as_ref().clone(),
         inputs => merge_schema(inputs),
@@ -153,26 +153,30 @@ fn may_be_long(expr: &Expr, schema: &DFSchema) -> bool {
         _ => false,
     };
     // An expression whose type is unknown here refers to the outer query.
-    is_candidate && expr.get_type(schema).map_or(true, |kind| !is_short(&kind))
+    is_candidate && expr.get_type(schema).map_or(true, |kind| !is_small_fixed_width(&kind))
 }
 
 /// Returns true for a small fixed-width type.
-fn is_short(kind: &DataType) -> bool {
+fn is_small_fixed_width(kind: &DataType) -> bool {
     kind.is_primitive() || matches!(kind, DataType::Boolean | DataType::Null)
 }
 
-fn bounded(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
+fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
     let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
         let is_series = call.name() == functions::GROWING
             && args.first().and_then(Expr::as_literal).is_some_and(functions::is_series);
         let unfolded = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
-        let func = Arc::new(ScalarUDF::from(SizeLimitedUdf { call, bytes_max, unfolded }));
+        let func = Arc::new(ScalarUDF::from(SizeLimitedUdf {
+            call,
+            bytes_max,
+            volatile_signature: unfolded,
+        }));
         Transformed::yes(Expr::ScalarFunction(ScalarFunction { func, args }))
     };
     let is_long = may_be_long(&expr, schema);
     match expr {
         // `a || b` that was bounded before.
-        Expr::ScalarFunction(mut call) if is_bound_twice(&call) => {
+        Expr::ScalarFunction(mut call) if is_wrapped_twice(&call) => {
             Transformed::yes(call.args.swap_remove(0))
         }
         Expr::ScalarFunction(ScalarFunction { func, args }) if is_long => bound(func, args),
@@ -181,7 +185,7 @@ fn bounded(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr>
     }
 }
 
-fn is_bound_twice(call: &ScalarFunction) -> bool {
+fn is_wrapped_twice(call: &ScalarFunction) -> bool {
     let is_itself = |call: &ScalarFunction| call.func.name() == IdentityUdf::NAME;
     is_itself(call) && matches!(&call.args[..], [Expr::ScalarFunction(inner)] if is_itself(inner))
 }
@@ -234,11 +238,11 @@ struct SizeLimitedUdf {
     bytes_max: usize,
     /// A volatile signature that prevents constant folding of a series. A constant is charged for a
     /// whole batch, but a series is usually built for one row.
-    unfolded: Option<Signature>,
+    volatile_signature: Option<Signature>,
 }
 
 impl SizeLimitedUdf {
-    fn check(&self, bytes: usize) -> Result<()> {
+    fn check_size(&self, bytes: usize) -> Result<()> {
         if bytes <= self.bytes_max {
             return Ok(());
         }
@@ -265,7 +269,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
     }
 
     fn signature(&self) -> &Signature {
-        self.unfolded.as_ref().unwrap_or(self.call.signature())
+        self.volatile_signature.as_ref().unwrap_or(self.call.signature())
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
@@ -296,45 +300,48 @@ impl ScalarUDFImpl for SizeLimitedUdf {
             // The DataFusion functions that auditors can call return about as many bytes as they
             // receive.
             _ => {
-                self.check(
-                    args.args.iter().map(|arg| bytes(arg, rows)).fold(0, usize::saturating_add),
+                self.check_size(
+                    args.args
+                        .iter()
+                        .map(|arg| value_bytes(arg, rows))
+                        .fold(0, usize::saturating_add),
                 )?;
                 self.call.invoke_with_args(args)?
             }
         };
-        self.check(bytes(&result, rows))?;
+        self.check_size(value_bytes(&result, rows))?;
         Ok(result)
     }
 }
 
 /// Returns the size of a value in a batch of `rows` rows. A constant counts once per row.
-fn bytes(value: &ColumnarValue, rows: usize) -> usize {
+fn value_bytes(value: &ColumnarValue, rows: usize) -> usize {
     match value {
-        ColumnarValue::Array(array) => bytes_of(array),
-        ColumnarValue::Scalar(value) => length(value).saturating_mul(rows),
+        ColumnarValue::Array(array) => array_bytes(array),
+        ColumnarValue::Scalar(value) => scalar_bytes(value).saturating_mul(rows),
     }
 }
 
 /// Returns the size in bytes of an array's values. The array may be a slice of a larger one.
-pub(crate) fn bytes_of(array: &dyn Array) -> usize {
+pub(crate) fn array_bytes(array: &dyn Array) -> usize {
     array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
 
-fn length(value: &ScalarValue) -> usize {
+fn scalar_bytes(value: &ScalarValue) -> usize {
     value.try_as_str().flatten().map_or_else(|| value.size(), str::len).max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::tests::empty;
+    use crate::sql::tests::empty_engine;
 
     /// A size far above any real need, but small enough to survive if nothing refuses it.
     const MANY: &str = "20000000";
 
     #[tokio::test]
-    async fn no_function_makes_more_than_there_is_room_for() {
-        let (engine, functions) = (empty(), functions::callable_names());
+    async fn no_function_result_exceeds_the_size_limit() {
+        let (engine, functions) = (empty_engine(), functions::callable_names());
         let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
         let (mut answered, mut refused) = (0, Vec::new());
         for name in functions {
@@ -361,8 +368,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_series_counts_once_for_each_row_that_it_is_made_for() {
-        let engine = empty();
+    async fn generate_series_is_charged_once_per_input_row() {
+        let engine = empty_engine();
         let series = |rows| {
             format!(
                 "SELECT count(*) FROM (SELECT generate_series(1, 100 * 1000) FROM generate_series(1, {rows})) s"
@@ -374,8 +381,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_grows_step_by_step_has_an_end_and_ordinary_texts_are_made() {
-        let engine = empty();
+    async fn repeated_string_doubling_is_refused_but_ordinary_strings_pass() {
+        let engine = empty_engine();
         let run = async |sql: String| engine.query(&sql).await;
         for twice in
             ["x || x", "concat(x, x)", "replace(x, 'a', 'aa')", "regexp_replace(x, 'a', 'aa', 'g')"]
@@ -398,6 +405,6 @@ mod tests {
         ] {
             run(sql.clone()).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
         }
-        assert_eq!((rows_at_once(700), rows_at_once(1024 * 1024)), (ROWS_AT_ONCE, 64));
+        assert_eq!((batch_size_for(700), batch_size_for(1024 * 1024)), (ROWS_AT_ONCE, 64));
     }
 }

@@ -71,7 +71,7 @@ impl TableProvider for SecurityBarrier {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let schema = self.schema();
-        let supported = |filter: &&Expr| match work(filter, &schema).is_some() {
+        let supported = |filter: &&Expr| match leakproof_cost(filter, &schema).is_some() {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
         };
@@ -85,7 +85,7 @@ impl TableProvider for SecurityBarrier {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let filters = let_in(filters, &self.schema());
+        let filters = pushable_filters(filters, &self.schema());
         let state = state.as_any().downcast_ref::<SessionState>();
         let mut state = state.cloned().ok_or_else(|| {
             DataFusionError::Internal("unexpected session type in a scan of the lake".to_owned())
@@ -95,13 +95,14 @@ impl TableProvider for SecurityBarrier {
         // The outer optimizer has not chosen build sides for these joins.
         state.config_mut().options_mut().optimizer.join_reordering = true;
         let behind = self.0.scan(&state, projection, &filters, limit).await?;
-        Ok(Arc::new(BarrierExec { behind, hints: Vec::new() }))
+        Ok(Arc::new(BarrierExec { input: behind, hints: Vec::new() }))
     }
 }
 
 /// Returns the predicates to push behind the barrier, cheapest first.
-fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
-    let mut all: Vec<_> = filters.iter().filter_map(|it| Some((work(it, schema)?, it))).collect();
+fn pushable_filters(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
+    let mut all: Vec<_> =
+        filters.iter().filter_map(|it| Some((leakproof_cost(it, schema)?, it))).collect();
     all.sort_by_key(|(work, _)| *work);
     let within = all.into_iter().scan(WORK_MAX, |left, (work, filter)| {
         *left = left.checked_sub(work)?;
@@ -113,24 +114,27 @@ fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
 /// Returns the cost of a leakproof expression: a comparison of columns and constants, or a search
 /// for a name in a list. These cannot fail on any row. Returns `None` for any other expression,
 /// which could leak a row.
-fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
+fn leakproof_cost(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
     use Operator::{RegexMatch, RegexNotMatch};
-    let all =
-        |parts: &[&Expr]| parts.iter().try_fold(1, |sum, part| Some(sum + work(part, schema)?));
+    let all = |parts: &[&Expr]| {
+        parts.iter().try_fold(1, |sum, part| Some(sum + leakproof_cost(part, schema)?))
+    };
     match filter {
         Expr::Column(_) | Expr::Literal(..) => Some(0),
         // The pattern was already validated during parsing.
         Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
-            search(left, right, "_,|()^$")
+            list_search_cost(left, right, "_,|()^$")
         }
         Expr::Like(Like { expr, pattern, escape_char: None, case_insensitive: false, .. }) => {
             let name = pattern.as_literal()?.try_as_str()??.strip_prefix('%')?.strip_suffix('%')?;
-            search(expr, &lit(name), ",.:@-")
+            list_search_cost(expr, &lit(name), ",.:@-")
         }
         Expr::ScalarFunction(call) if call.name() == "strpos" => {
-            search(call.args.first()?, call.args.last()?, "_,.:@- ")
+            list_search_cost(call.args.first()?, call.args.last()?, "_,.:@- ")
         }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(*op) => all(&[left, right]),
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
+            all(&[left, right])
+        }
         Expr::Not(part) | Expr::IsNull(part) | Expr::IsNotNull(part) => all(&[part]),
         Expr::InList(InList { expr, list, .. })
             if list.iter().all(|item| item.as_literal().is_some()) =>
@@ -149,7 +153,7 @@ fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
 
 /// Returns the cost of searching a list column for a short pattern of letters, digits and `signs`.
 /// Such a search can neither fail nor be slow.
-fn search(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
+fn list_search_cost(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
     let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
     let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
     (is_plain && LISTS.contains(&list.try_as_col()?.name())).then_some(SEARCH_WORK)
@@ -157,7 +161,7 @@ fn search(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
 
 /// Returns true for a dynamic filter of a sort or join whose keys are plain columns. It only
 /// compares them with values, so it is leakproof.
-fn is_hint_of_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
+fn is_column_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> bool {
     filter.is::<DynamicFilterPhysicalExpr>()
         && filter.children().iter().all(|key| key.is::<Column>())
 }
@@ -166,7 +170,7 @@ fn is_time(kind: &DataType) -> bool {
     matches!(kind, DataType::Timestamp(TimeUnit::Microsecond, Some(_)))
 }
 
-fn compares(op: Operator) -> bool {
+fn is_comparison(op: Operator) -> bool {
     use Operator::{And, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq, Or};
     matches!(op, And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
@@ -175,7 +179,7 @@ fn compares(op: Operator) -> bool {
 /// metrics.
 #[derive(Debug)]
 struct BarrierExec {
-    behind: Arc<dyn ExecutionPlan>,
+    input: Arc<dyn ExecutionPlan>,
     /// The dynamic filters that were pushed into the plan. A join computes its filter only if some
     /// node holds it.
     hints: Vec<Arc<dyn PhysicalExpr>>,
@@ -193,7 +197,7 @@ impl ExecutionPlan for BarrierExec {
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.behind.properties()
+        self.input.properties()
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
@@ -214,11 +218,11 @@ impl ExecutionPlan for BarrierExec {
         config: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let filters = offered.parent_filters.iter().map(|it| Arc::clone(&it.filter));
-        let hints: Vec<_> = filters.filter(is_hint_of_columns).collect();
+        let hints: Vec<_> = filters.filter(is_column_dynamic_filter).collect();
         let mut taken = FilterPushdownPropagation::all_unsupported(offered);
         if !hints.is_empty() {
-            let behind = push_down_hints(Arc::clone(&self.behind), hints.clone(), config)?;
-            taken.updated_node = Some(Arc::new(Self { behind, hints }) as _);
+            let behind = push_down_hints(Arc::clone(&self.input), hints.clone(), config)?;
+            taken.updated_node = Some(Arc::new(Self { input: behind, hints }) as _);
         }
         Ok(taken)
     }
@@ -239,10 +243,7 @@ impl ExecutionPlan for BarrierExec {
     }
 
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(Self {
-            behind: reset_plan_states(Arc::clone(&self.behind))?,
-            hints: Vec::new(),
-        }))
+        Ok(Arc::new(Self { input: reset_plan_states(Arc::clone(&self.input))?, hints: Vec::new() }))
     }
 
     fn execute(
@@ -250,7 +251,7 @@ impl ExecutionPlan for BarrierExec {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        self.behind.execute(partition, context)
+        self.input.execute(partition, context)
     }
 }
 
@@ -262,8 +263,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn little_work_is_done_on_the_rows_of_others() {
-        let passed = |filters: &[Expr]| let_in(filters, &Arc::new(Schema::empty())).len();
+    fn only_cheap_leakproof_filters_pass_the_barrier() {
+        let passed = |filters: &[Expr]| pushable_filters(filters, &Arc::new(Schema::empty())).len();
         let matches = |name, pattern| binary_expr(col(name), Operator::RegexMatch, lit(pattern));
         let (list, kinds) =
             (col("on_behalf_of"), matches("statement_kinds", "(^|,)(drop|copy_in)(,|$)"));

@@ -17,7 +17,7 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceCh
 use futures::{StreamExt, TryStreamExt, stream};
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 
-use crate::plan::result_limits::bytes_of;
+use crate::plan::result_limits::array_bytes;
 
 /// An optimizer rule that reserves memory for the input and output of every buffering window, and
 /// makes streaming windows yield.
@@ -96,15 +96,15 @@ impl ExecutionStrategy for ReservedInput {
         let most = context.session_config().batch_size();
         let count = move |batch: Result<RecordBatch>| {
             let batch = batch?;
-            memory.try_grow(batch.columns().iter().map(|column| bytes_of(column)).sum())?;
-            Ok::<_, DataFusionError>(stream::iter(pieces(batch, most)))
+            memory.try_grow(batch.columns().iter().map(|column| array_bytes(column)).sum())?;
+            Ok::<_, DataFusionError>(stream::iter(split_batch(batch, most)))
         };
         let rows = input.execute(partition, context)?.map(count).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), rows)))
     }
 }
 
-fn pieces(batch: RecordBatch, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch>> {
+fn split_batch(batch: RecordBatch, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch>> {
     let rows = batch.num_rows();
     (0..rows).step_by(rows_max).map(move |first| {
         if rows <= rows_max || batch.num_columns() == 0 {
@@ -117,11 +117,11 @@ fn pieces(batch: RecordBatch, rows_max: usize) -> impl Iterator<Item = Result<Re
 
 #[cfg(test)]
 mod tests {
-    use crate::sql::tests::empty;
+    use crate::sql::tests::empty_engine;
 
     #[tokio::test]
-    async fn a_window_gathers_no_more_than_its_person_may_have() {
-        let engine = empty();
+    async fn window_buffering_is_limited_by_the_memory_share() {
+        let engine = empty_engine();
         let of = |rows: usize| {
             format!(
                 "SELECT max(length(t) + n) FROM (SELECT t, count(*) OVER () AS n FROM \

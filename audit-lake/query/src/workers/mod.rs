@@ -69,7 +69,7 @@ impl WorkerPoolConfig {
 type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
 
 /// Returns the SHA-256 of the key of each enrolled lake and worker, by name.
-pub fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
+pub fn enrolled_key_digests(config: &EdgeConfig) -> EnrolledKeyDigests {
     let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
     lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
 }
@@ -105,14 +105,14 @@ impl WorkerRoster {
                 (**identity.borrow()).clone();
             Self { team: team.clone(), certificate_pem, key_pem, ca_pem, keys }
         };
-        let mut told = of(&identity, keys(&config.borrow()));
+        let mut told = of(&identity, enrolled_key_digests(&config.borrow()));
         tell(told.clone());
         async move {
             while tokio::select! {
                 changed = identity.changed() => changed.is_ok(),
                 changed = config.changed() => changed.is_ok(),
             } {
-                let now = of(&identity, keys(&config.borrow()));
+                let now = of(&identity, enrolled_key_digests(&config.borrow()));
                 if now != told {
                     told = now;
                     tell(told.clone());
@@ -122,7 +122,7 @@ impl WorkerRoster {
     }
 
     /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
-    fn channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
+    fn open_channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.keys.clone();
         let enrolled = move |peer: &PeerIdentity, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
         let expected = ExpectedPeer::enrolled(PeerRole::Lake, Arc::new(enrolled));
@@ -149,12 +149,12 @@ struct WorkerPoolState {
     roster: WorkerRoster,
     channels: HashMap<Url, Channel>,
     /// The time at which each unreachable worker failed its health check.
-    lost: HashMap<Url, Instant>,
+    unreachable: HashMap<Url, Instant>,
 }
 
 impl WorkerPool {
     /// Replaces the roster, and discards all existing connections.
-    pub fn set(&self, roster: WorkerRoster) {
+    pub fn set_roster(&self, roster: WorkerRoster) {
         *self.0.lock() = WorkerPoolState { roster, ..WorkerPoolState::default() };
     }
 
@@ -163,11 +163,11 @@ impl WorkerPool {
     }
 
     /// Returns the workers that are not marked as unreachable.
-    fn present(&self) -> Vec<Url> {
+    fn reachable_workers(&self) -> Vec<Url> {
         let mut ways = self.0.lock();
-        ways.lost.retain(|_, since| since.elapsed() < LOST_FOR);
+        ways.unreachable.retain(|_, since| since.elapsed() < LOST_FOR);
         let mut urls = ways.roster.team.urls().unwrap_or_default();
-        urls.retain(|url| !ways.lost.contains_key(url));
+        urls.retain(|url| !ways.unreachable.contains_key(url));
         urls
     }
 
@@ -175,7 +175,7 @@ impl WorkerPool {
         let mut ways = self.0.lock();
         let channel = match ways.channels.get(url) {
             Some(channel) => channel.clone(),
-            None => ways.roster.channel(url).map_err(DataFusionError::External)?,
+            None => ways.roster.open_channel(url).map_err(DataFusionError::External)?,
         };
         ways.channels.insert(url.clone(), channel.clone());
         let client = create_worker_client(BoxCloneSyncChannel::new(channel));
@@ -183,7 +183,7 @@ impl WorkerPool {
     }
 
     /// Checks a worker's health. Returns the reason if it cannot take work.
-    async fn fault(&self, url: &Url) -> Option<String> {
+    async fn check_health(&self, url: &Url) -> Option<String> {
         let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
         match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
             Ok(Ok(said)) if said.version == VERSION => None,
@@ -197,8 +197,8 @@ impl WorkerPool {
     }
 
     /// Checks each worker, and returns those that fail. They are skipped for a while.
-    async fn find_lost(&self, urls: &[Url]) -> Vec<Url> {
-        let faults = futures::future::join_all(urls.iter().map(|url| self.fault(url))).await;
+    async fn find_unreachable(&self, urls: &[Url]) -> Vec<Url> {
+        let faults = futures::future::join_all(urls.iter().map(|url| self.check_health(url))).await;
         let mut ways = self.0.lock();
         let lost = urls.iter().zip(faults).filter_map(|(url, why)| Some((url, why?)));
         let lost = lost.map(|(url, why)| {
@@ -208,7 +208,7 @@ impl WorkerPool {
                 "a worker is unavailable; using the other workers"
             );
             ways.channels.remove(url);
-            ways.lost.insert(url.clone(), Instant::now());
+            ways.unreachable.insert(url.clone(), Instant::now());
             url.clone()
         });
         lost.collect()
@@ -225,7 +225,7 @@ impl ChannelResolver for WorkerChannelResolver {
         // that ends early, which would otherwise leave a half-finished handshake for the next query
         // to fail on.
         let (workers, to) = (Arc::clone(&self.0), url.clone());
-        tokio::spawn(async move { workers.fault(&to).await });
+        tokio::spawn(async move { workers.check_health(&to).await });
         self.0.client(url)
     }
 }
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_is_a_host_and_a_port() {
+    fn worker_address_must_be_host_and_port() {
         let urls = |address: &str| {
             WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls()
         };

@@ -36,12 +36,15 @@ pub struct PlanSettings {
 }
 
 impl PlanSettings {
-    pub(super) fn of(plan: &LogicalPlan, config: &SessionConfig) -> Result<Self> {
-        Ok(Self { rows_at_once: config.batch_size(), bounds: FunctionSizeLimits::of(plan)? })
+    pub(super) fn from_plan(plan: &LogicalPlan, config: &SessionConfig) -> Result<Self> {
+        Ok(Self { rows_at_once: config.batch_size(), bounds: FunctionSizeLimits::from_plan(plan)? })
     }
 
     /// Configures a session to send these settings with each plan.
-    pub(super) fn send(&self, session: SessionStateBuilder) -> Result<SessionStateBuilder> {
+    pub(super) fn attach_to_session(
+        &self,
+        session: SessionStateBuilder,
+    ) -> Result<SessionStateBuilder> {
         let said = serde_json::to_vec(self).map_err(external)?;
         let mut headers = HeaderMap::new();
         headers.insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(external)?);
@@ -51,13 +54,13 @@ impl PlanSettings {
     }
 
     /// Reads the settings that came with a plan.
-    pub fn received(headers: &HeaderMap) -> Result<Self> {
+    pub fn from_headers(headers: &HeaderMap) -> Result<Self> {
         let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
         serde_json::from_slice(said).map_err(external)
     }
 
     /// Builds the session in which a worker decodes and runs the plan.
-    pub fn session(
+    pub fn build_worker_session(
         &self,
         mut session: SessionStateBuilder,
         functions: &[Arc<ScalarUDF>],
@@ -66,7 +69,7 @@ impl PlanSettings {
         let config = config.with_batch_size(self.rows_at_once.max(1));
         let mut state =
             session.with_config(config).with_distributed_user_codec(PlanNodeCodec).build();
-        for function in self.bounds.around(functions.iter().cloned()) {
+        for function in self.bounds.wrap_functions(functions.iter().cloned()) {
             state.register_udf(function)?;
         }
         Ok(state)

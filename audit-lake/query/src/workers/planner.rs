@@ -68,19 +68,19 @@ impl QueryPlanner for DistributingPlanner {
         let mut state = state.clone();
         let config = state.config_mut();
         *config = std::mem::take(config)
-            .with_batch_size(batch_size::rows(plan, session.config().batch_size())?);
-        let here = alone(plan, &state, session).await?;
+            .with_batch_size(batch_size::for_plan(plan, session.config().batch_size())?);
+        let here = plan_locally(plan, &state, session).await?;
         let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
-        let is_worth_it = !self.0.present().is_empty()
+        let is_worth_it = !self.0.reachable_workers().is_empty()
             && !matches!(plan, LogicalPlan::Analyze(_))
-            && !counts_rows_of_a_subquery(plan)?
+            && !needs_single_row_check(plan)?
             && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
         if !is_worth_it {
             return Ok(here);
         }
         // The read of the lake is already noted, and planning again must not count as another
         // query.
-        LakeReadFlag::of(state.config_mut());
+        LakeReadFlag::install(state.config_mut());
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(here.schema()),
             Partitioning::UnknownPartitioning(1),
@@ -89,13 +89,13 @@ impl QueryPlanner for DistributingPlanner {
         ));
         let question =
             DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
-        Ok(Arc::new(DistributingExec { question: Arc::new(question), properties }))
+        Ok(Arc::new(DistributingExec { query: Arc::new(question), properties }))
     }
 }
 
 /// Plans for local execution with the batch size of `state`. The statement belongs to `session`,
 /// whose batch size may be larger.
-async fn alone(
+async fn plan_locally(
     plan: &LogicalPlan,
     state: &SessionState,
     session: &dyn Session,
@@ -108,15 +108,15 @@ async fn alone(
     let mut told = state.clone();
     if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
         // Files with short rows keep the session's batch size.
-        told.config_mut().set_extension(Arc::new(BatchSizeOverride::of(session)));
+        told.config_mut().set_extension(Arc::new(BatchSizeOverride::from_session(session)));
     }
     let planned = planner.create_physical_plan(plan, &told).await?;
-    Ok(BatchSizeOverride::of(state).wrap_plan(planned))
+    Ok(BatchSizeOverride::from_session(state).wrap_plan(planned))
 }
 
 /// Returns true if the plan must fail when a scalar subquery returns several rows. On workers the
 /// subquery becomes a join, which would accept them all.
-fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
+fn needs_single_row_check(plan: &LogicalPlan) -> Result<bool> {
     let may_have_several = |expr: &Expr| {
         let Expr::ScalarSubquery(it) = expr else { return Ok(false) };
         Ok(it.subquery.max_rows().is_none_or(|rows| rows > 1))
@@ -139,7 +139,7 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
     if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
         return plan.children().into_iter().map(bytes_read).sum();
     }
-    plan.downcast_ref().map(ReadExec::bytes)
+    plan.downcast_ref().map(ReadExec::total_file_bytes)
 }
 
 /// A plan over one snapshot of the lake, and its session.
@@ -159,20 +159,23 @@ impl WorkerResolver for FixedWorkerResolver {
 }
 
 /// Runs a plan until its first batch, and returns the whole stream.
-async fn begun(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<BatchStream> {
+async fn run_to_first_batch(
+    plan: Arc<dyn ExecutionPlan>,
+    state: &SessionState,
+) -> Result<BatchStream> {
     let mut rows = execute_stream(plan, state.task_ctx())?.fuse();
     let first = rows.next().await.transpose()?;
     Ok(stream::iter(first.map(Ok)).chain(rows).boxed())
 }
 
 impl DistributableQuery {
-    async fn on_workers(&self, urls: &[Url]) -> Result<BatchStream> {
+    async fn run_on_workers(&self, urls: &[Url]) -> Result<BatchStream> {
         let mut state = self.state.clone();
         state.config_mut().set_extension(Arc::new(ForWorkers));
         let mut session = SessionStateBuilder::new_from_existing(state);
         session.query_planner().take();
-        let state = PlanSettings::of(&self.plan, self.state.config())?
-            .send(session)?
+        let state = PlanSettings::from_plan(&self.plan, self.state.config())?
+            .attach_to_session(session)?
             .with_distributed_planner()
             .with_distributed_worker_resolver(FixedWorkerResolver(urls.to_vec()))
             .with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&self.workers)))
@@ -182,23 +185,28 @@ impl DistributableQuery {
             .build();
         // Subqueries become joins there.
         let plan = state.optimizer().optimize(self.plan.clone(), &state, |_, _| ())?;
-        begun(state.query_planner().create_physical_plan(&plan, &state).await?, &state).await
+        run_to_first_batch(state.query_planner().create_physical_plan(&plan, &state).await?, &state)
+            .await
     }
 
-    async fn here(&self) -> Result<BatchStream> {
+    async fn run_locally(&self) -> Result<BatchStream> {
         let planner = materialize::extended_planner();
-        begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
+        run_to_first_batch(
+            planner.create_physical_plan(&self.plan, &self.state).await?,
+            &self.state,
+        )
+        .await
     }
 
     /// Explains an error that occurs after the first rows, when the query can no longer be retried.
-    fn explain(
+    fn explain_late_error(
         &self,
         urls: Vec<Url>,
         error: DataFusionError,
     ) -> BoxFuture<'static, Result<RecordBatch>> {
         let workers = Arc::clone(&self.workers);
         let explained = async move {
-            let Some(lost) = workers.find_lost(&urls).await.pop() else { return Err(error) };
+            let Some(lost) = workers.find_unreachable(&urls).await.pop() else { return Err(error) };
             let worker = lost.authority();
             let text = format!(
                 "worker {worker} was lost in the middle of the query, so the result is incomplete; run the query again to use the other workers"
@@ -208,37 +216,37 @@ impl DistributableQuery {
         explained.boxed()
     }
 
-    async fn answer(self: Arc<Self>) -> Result<BatchStream> {
+    async fn run_with_failover(self: Arc<Self>) -> Result<BatchStream> {
         for _ in 0..ATTEMPTS_MAX {
-            let urls = self.workers.present();
+            let urls = self.workers.reachable_workers();
             if urls.is_empty() {
                 break;
             }
             tracing::info!(workers = urls.len(), "distributing a query across workers");
-            match self.on_workers(&urls).await {
+            match self.run_on_workers(&urls).await {
                 Ok(rows) => {
                     return Ok(rows
-                        .or_else(move |error| self.explain(urls.clone(), error))
+                        .or_else(move |error| self.explain_late_error(urls.clone(), error))
                         .boxed());
                 }
-                Err(error) if self.workers.find_lost(&urls).await.is_empty() => {
+                Err(error) if self.workers.find_unreachable(&urls).await.is_empty() => {
                     // Log only after the local run succeeds: an error in the statement itself may
                     // quote records.
-                    let rows = self.here().await?;
+                    let rows = self.run_locally().await?;
                     tracing::warn!(%error, "workers could not run a query; running it locally");
                     return Ok(rows);
                 }
                 Err(_) => {}
             }
         }
-        self.here().await
+        self.run_locally().await
     }
 }
 
 /// A placeholder for a whole plan. It chooses between workers and local execution at run time.
 #[derive(Debug)]
 struct DistributingExec {
-    question: Arc<DistributableQuery>,
+    query: Arc<DistributableQuery>,
     properties: Arc<PlanProperties>,
 }
 
@@ -291,7 +299,7 @@ impl ExecutionPlan for DistributingExec {
             let (schema, columns) = (Arc::clone(&schema), batch.columns().to_vec());
             ready(RecordBatch::try_new_with_options(schema, columns, &rows).map_err(Into::into))
         };
-        let rows = stream::once(Arc::clone(&self.question).answer().boxed()).try_flatten();
+        let rows = stream::once(Arc::clone(&self.query).run_with_failover().boxed()).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows.and_then(as_planned))))
     }
 }
