@@ -304,12 +304,12 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
             if waiting.len() > wanted.waiting
                 && let Some(first) = waiting.pop_front()
             {
-                first.committed().await?;
+                first.wait_for_commit().await?;
             }
         }
     }
     for last in waiting {
-        last.committed().await?;
+        last.wait_for_commit().await?;
     }
     Ok(())
 }

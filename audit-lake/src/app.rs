@@ -129,7 +129,7 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) =
         ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
-    let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().as_recorded());
+    let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().to_recorded_rule());
     let ends = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
     let begun = recorder.record_startup().await;

@@ -15,7 +15,7 @@ use writ_lake_store::delta::table::{TableChange, file_error};
 use writ_lake_store::derived;
 use writ_lake_store::erasure::{ErasureFilter, ErasureOrder};
 use writ_lake_store::error::StoreError;
-use writ_lake_store::ingest::blocking;
+use writ_lake_store::ingest::run_blocking;
 use writ_lake_store::lake_state::LakeState;
 use writ_lake_store::records::row::RecordRow;
 use writ_lake_store::records::{columns, data_files};
@@ -116,7 +116,7 @@ impl Eraser {
             files: Vec::new(),
             first_derived: None,
         };
-        blocking(|| eraser.scan_for_erasable(progress))?;
+        run_blocking(|| eraser.scan_for_erasable(progress))?;
         Ok(eraser)
     }
 
@@ -131,7 +131,7 @@ impl Eraser {
         // Regardless of this command's options, a legal hold must be recorded as lifted before
         // anything is erased.
         let mut hold = None;
-        for listed in opened.table.listed() {
+        for listed in opened.table.visible_files() {
             let before = self.counts.erasable;
             let file = std::slice::from_ref(&listed.file);
             for part in data_files::read(opened.table.directory(), file) {
@@ -140,7 +140,7 @@ impl Eraser {
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    if !self.filter.has(&record) || record.without_quotes() == record {
+                    if !self.filter.matches(&record) || record.without_quotes() == record {
                         continue;
                     }
                     let waited =
@@ -162,10 +162,10 @@ impl Eraser {
         }
         // Statements that were running when retention deleted older records exist only in the
         // derived tables.
-        for part in derived::open_at_begin(directory, key.public())? {
+        for part in derived::initial_open_records(directory, key.public())? {
             for row in decode_rows(&part) {
                 let StoredRecordRow { bytes, record, .. } = row?;
-                if self.filter.has(&record) && detachable::bare(bytes).is_some() {
+                if self.filter.matches(&record) && detachable::bare(bytes).is_some() {
                     self.counts.erasable += 1;
                     self.first_derived = Some(0);
                 }
@@ -192,7 +192,7 @@ impl Eraser {
             at: now,
         }
         .sign(&key);
-        derived::cut(&directory, first, &key)?;
+        derived::truncate_from(&directory, first, &key)?;
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
@@ -208,9 +208,9 @@ impl Eraser {
             table.remove_replaced();
         }
         let Some(mirror) = mirror else { return Ok(()) };
-        let files = table.listed().map(|listed| listed.file.clone()).collect();
+        let files = table.visible_files().map(|listed| listed.file.clone()).collect();
         let left = LakeState::new((directory, key.public()), files, (position, None), checkpoint);
-        mirror.follow(&left)
+        mirror.sync_bucket(&left)
     }
 }
 
@@ -225,5 +225,5 @@ fn erase_from_batch(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBa
         };
         Ok(RecordRow { received_at, ..row })
     };
-    Ok(columns::batch(&decode_rows(part).map(again).collect::<Result<Vec<_>, StoreError>>()?)?)
+    Ok(columns::to_batch(&decode_rows(part).map(again).collect::<Result<Vec<_>, StoreError>>()?)?)
 }

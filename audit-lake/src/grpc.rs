@@ -84,7 +84,7 @@ impl IngestPeer {
         config: &watch::Receiver<Arc<EdgeConfig>>,
     ) -> Result<Self, Status> {
         let (peer, key) = peer_identity(request)?;
-        let source = peer::source_of(&peer).ok_or_else(|| {
+        let source = peer::source_name(&peer).ok_or_else(|| {
             let text =
                 format!("{peer} may not ship records; only edges and control-plane nodes may");
             Status::permission_denied(text)
@@ -97,12 +97,12 @@ impl IngestPeer {
     /// C6: checks that the peer is still enrolled. A certificate is valid for a day, but the right
     /// to ship ends with the enrolment.
     fn check_enrolled(&self) -> Result<(), Status> {
-        peer::may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(
-            |refusal| match refusal {
+        peer::check_may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(|refusal| {
+            match refusal {
                 ShipRefusal::NoConfiguration => Status::unavailable(refusal.to_string()),
                 ShipRefusal::NotEnrolled(_) => Status::permission_denied(refusal.to_string()),
-            },
-        )
+            }
+        })
     }
 }
 
@@ -181,7 +181,7 @@ async fn acknowledge_batches(
 ) {
     while let Some(next) = pending.recv().await {
         let ack = match next {
-            Ok(pending) => pending.committed().await.map_err(|error| to_grpc_status(&error)),
+            Ok(pending) => pending.wait_for_commit().await.map_err(|error| to_grpc_status(&error)),
             Err(error) => Err(error),
         };
         let failed = ack.is_err();

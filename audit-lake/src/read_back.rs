@@ -22,7 +22,7 @@ use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_state::LakeState;
 use writ_lake_store::layout::HEADS;
 use writ_lake_store::records::columns::RECORD_COLUMN;
-use writ_lake_store::records::data_files::part_records;
+use writ_lake_store::records::data_files::read_batch_size;
 use writ_model::config::EdgeConfig;
 use writ_node::atomic_file::{self, FileAccess};
 use writ_node::peer::PeerRole;
@@ -181,7 +181,7 @@ fn read_matching_records(
     };
     let filter = RowFilter::new(vec![Box::new(ArrowPredicateFn::new(looked_at, is_wanted))]);
     let builder = builder.with_projection(given).with_row_filter(filter);
-    Ok(builder.with_batch_size(part_records(file)).build()?)
+    Ok(builder.with_batch_size(read_batch_size(file)).build()?)
 }
 
 fn batch_to_proto(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {

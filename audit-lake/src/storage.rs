@@ -15,7 +15,9 @@ use writ_lake_store::checkpoints::sealing::CheckpointWriter;
 use writ_lake_store::delta::table::{LakePosition, MERGED_KEPT, OpenedTable, RecordsTable};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::ingest::source_cache::SourceCache;
-use writ_lake_store::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
+use writ_lake_store::ingest::{
+    CommitIntervals, IngestHandle, WriterParts, create_writer, run_blocking,
+};
 use writ_lake_store::lake_state::{LakeState, LakeStatus};
 use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
 use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
@@ -54,7 +56,7 @@ impl StorageConfig {
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
         let (cadence, retention) = (CommitIntervals::default(), RetentionConfig::default());
-        let uptime = Uptime::of_the_machine();
+        let uptime = Uptime::system();
         let merged_kept = Duration::from_millis(MERGED_KEPT.0);
         Self {
             directory,
@@ -86,7 +88,7 @@ impl BackgroundTasks {
     ) -> Self {
         let stop = CancellationToken::new();
         let derive = |clock| {
-            tokio::spawn(derived::keep_up(
+            tokio::spawn(derived::derive_continuously(
                 Arc::clone(shared),
                 key,
                 clock,
@@ -95,7 +97,8 @@ impl BackgroundTasks {
             ))
         };
         let deriving = clock.map(derive);
-        let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
+        let tidying =
+            mirror.map(|it| tokio::spawn(it.sync_periodically(Arc::clone(shared), stop.clone())));
         Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }
     }
 
@@ -124,13 +127,15 @@ impl LockedStorage {
         let directory = create_directories(&config.directory)?;
         let lock = lock_directory(&directory)?;
         writ_lake_store::layout::remove_temporary_files(&directory);
-        let key =
-            Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
-        let join =
-            |bucket| blocking(|| BucketMirror::join(bucket, directory.clone(), Arc::clone(&key)));
+        let key = Arc::new(run_blocking(|| {
+            claim(config.bucket.as_deref(), &directory, &config.key_file)
+        })?);
+        let join = |bucket| {
+            run_blocking(|| BucketMirror::attach(bucket, directory.clone(), Arc::clone(&key)))
+        };
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
-        opened.table.merged_kept = config.replaced_file_ttl;
+        opened.table.replaced_file_ttl = config.replaced_file_ttl;
         Ok(Self { directory, lock, key, mirror, opened, checkpoint })
     }
 }
@@ -156,20 +161,20 @@ impl Lake {
         let LockedStorage { directory, lock, key, mirror, opened, checkpoint } =
             LockedStorage::open(config, clock()).await?;
         let position = opened.position;
-        let (public_key, retired) = (key.public(), opened.table.retired().cloned());
+        let (public_key, retired) = (key.public(), opened.table.retirement().cloned());
         let shared = LakeState::new(
             (directory, public_key),
             opened.files,
             (position.clone(), retired),
             checkpoint,
         );
-        let shared = Arc::new(shared.with_erased(opened.table.erased().to_vec()));
+        let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
-        let known = match opened.table.served() {
+        let known = match opened.table.source_environments() {
             Some(served) => SourceCache::new(served.clone()),
             // Earlier versions did not record the environments in the log, so scan the records
             // once.
-            None => SourceCache::unsaid(engine.scan_source_environments().await?),
+            None => SourceCache::from_unrecorded(engine.scan_source_environments().await?),
         };
         let status = shared.status();
         let received = match status.unsealed_records {
@@ -187,8 +192,8 @@ impl Lake {
         )
         .await?;
         let derive_clock = config.derives_tables.then(|| Arc::clone(&clock));
-        let (ingest, writer, queue) = writer(WriterParts {
-            sealing: CheckpointWriter::new(
+        let (ingest, writer, queue) = create_writer(WriterParts {
+            checkpoints: CheckpointWriter::new(
                 opened.table.id().to_owned(),
                 Arc::clone(&key),
                 mirror.clone(),
@@ -196,11 +201,11 @@ impl Lake {
             table: opened.table,
             position,
             shared: Arc::clone(&shared),
-            known,
+            sources: known,
             clock,
-            cadence: config.intervals,
-            received: received.unwrap_or(now),
-            retiring: RetentionScheduler::new(retention.clone(), calendar, uptime),
+            intervals: config.intervals,
+            received_at: received.unwrap_or(now),
+            retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
         let beside = BackgroundTasks::start(&shared, key, derive_clock, mirror.clone());
@@ -256,7 +261,7 @@ impl Lake {
     /// operator.
     pub async fn wait_superseded(&self) -> StoreError {
         match &self.mirror {
-            Some(mirror) => mirror.superseded().await,
+            Some(mirror) => mirror.wait_superseded().await,
             None => std::future::pending().await,
         }
     }
@@ -268,7 +273,7 @@ impl Lake {
         drop(ingest);
         let (written, ()) = tokio::join!(writer, beside.stop_and_wait());
         written.map_err(|error| StoreError::State(format!("the writer ended: {error}")))??;
-        Ok(mirror.map_or(Ok(()), |mirror| blocking(|| mirror.follow(&shared)))?)
+        Ok(mirror.map_or(Ok(()), |mirror| run_blocking(|| mirror.sync_bucket(&shared)))?)
     }
 
     /// Stops at once, as a kill would: nothing more is committed or sealed.
@@ -287,8 +292,8 @@ async fn open_table(
 ) -> Result<(OpenedTable, Option<Checkpoint>), StoreError> {
     let mut opened = RecordsTable::open(directory).await?;
     let checkpoint = load_checkpoint(directory, &opened.position)?;
-    blocking(|| {
-        mirror.map_or(Ok(()), |mirror| opened.table.mirror(mirror))?;
+    run_blocking(|| {
+        mirror.map_or(Ok(()), |mirror| opened.table.attach_mirror(mirror))?;
         opened.table.remove_leftovers(&opened.files)?;
         let Some(upgrade) = opened.upgrade.take() else { return Ok(()) };
         let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
@@ -318,7 +323,8 @@ fn load_checkpoint(
     directory: &Path,
     position: &LakePosition,
 ) -> Result<Option<Checkpoint>, StoreError> {
-    let Some(last) = checkpoint_bundles::last(directory)?.map(|signed| signed.content) else {
+    let Some(last) = checkpoint_bundles::read_latest(directory)?.map(|signed| signed.content)
+    else {
         return Ok(None);
     };
     let size = position.frontier.size();

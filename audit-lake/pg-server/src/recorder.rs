@@ -19,7 +19,7 @@ use writ_audit::record::{
 };
 use writ_lake_store::error::IngestError;
 use writ_lake_store::ingest::peer::LAKE_PREFIX;
-use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
+use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, run_blocking};
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
@@ -199,13 +199,13 @@ impl LakeRecorder {
     async fn wait_for_commit(&self, written: QueuedRecords) -> Result<(), IngestError> {
         let committed = async {
             let (pending, state) = written?;
-            pending.committed().await?;
+            pending.wait_for_commit().await?;
             Ok(state)
         };
         match committed.await {
             Ok(state) => {
                 // Do not block the runtime, whose threads also serve the edges.
-                blocking(|| self.chain_end_file.save_chain_end(OwnChainEnd::from_state(state)));
+                run_blocking(|| self.chain_end_file.save_chain_end(OwnChainEnd::from_state(state)));
                 Ok(())
             }
             Err(error) => {
@@ -234,7 +234,7 @@ impl LakeRecorder {
             bodies.into_iter().map(|body| self.chain_record(&mut state, at, body)).collect();
         // Advance the head only once the records are queued.
         *head = None;
-        let pending = self.ingest.submit_soon(&self.source, framed).await?;
+        let pending = self.ingest.submit_urgent(&self.source, framed).await?;
         *head = Some(state);
         Ok((pending, state))
     }

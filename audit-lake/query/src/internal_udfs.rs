@@ -78,7 +78,7 @@ fn ocsf_event_inputs() -> impl Iterator<Item = (&'static str, Expr)> {
             name,
             left(
                 ident(name),
-                lit(writ_lake_store::records::row::bigint(ocsf::TEXT_CHARS_MAX as u64)),
+                lit(writ_lake_store::records::row::to_bigint(ocsf::TEXT_CHARS_MAX as u64)),
             ),
         )
     };

@@ -21,7 +21,7 @@ use writ_audit::retirement::SignedRetirement;
 use writ_lake_store::erasure::SignedErasure;
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeView;
-use writ_lake_store::records::row::bigint;
+use writ_lake_store::records::row::to_bigint;
 use writ_model::time::Timestamp;
 
 use crate::lake_error::from_store;
@@ -45,7 +45,7 @@ fn retirement_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, St
         signed: hex::encode(signed.to_bytes()),
         rule: signed.content.rule,
     };
-    Ok(lake.retired()?.into_iter().map(proof).collect())
+    Ok(lake.retirement_proof()?.into_iter().map(proof).collect())
 }
 
 fn erasure_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
@@ -55,7 +55,7 @@ fn erasure_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, Store
         rule: erasure.order.to_string(),
         signed: erasure.to_json().to_string(),
     };
-    Ok(lake.erased()?.into_iter().map(proof).collect())
+    Ok(lake.erasure_orders()?.into_iter().map(proof).collect())
 }
 
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl ProofsPartition {
     fn load_batch(&self) -> Result<RecordBatch> {
         let all = (self.loader)(&*self.lake).map_err(from_store)?;
         let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
-        let sizes: Int64Array = all.iter().map(|one| one.records.map(bigint)).collect();
+        let sizes: Int64Array = all.iter().map(|one| one.records.map(to_bigint)).collect();
         let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();
         let proofs: StringArray = all.iter().map(|one| Some(&one.signed)).collect();
         let columns: Vec<ArrayRef> = vec![

@@ -29,7 +29,7 @@ use writ_lake_store::derived;
 use writ_lake_store::derived::{DerivedFile, DerivedManifest, DerivedTable};
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
 use writ_lake_store::records::columns;
-use writ_lake_store::records::row::bigint;
+use writ_lake_store::records::row::to_bigint;
 use writ_lake_store::records::value_sizes::LongValueSizes;
 
 use crate::lake_error::from_store;
@@ -123,7 +123,7 @@ impl SelectedFiles {
             size_bytes: file.size_bytes,
             rows: file.count,
             long_values: file.long,
-            columns: columns::count_of(file.schema),
+            columns: columns::column_count(file.schema),
         };
         let files = files.into_iter().map(scanned).collect();
         Self { url: RECORDS_URL, files, index_range: (!is_whole).then_some(range) }
@@ -208,7 +208,7 @@ impl LakeTableProvider {
             .files
             .iter()
             .map(|file| file.long_values)
-            .fold(LongValueSizes::default(), LongValueSizes::and))
+            .fold(LongValueSizes::default(), LongValueSizes::combine))
     }
 
     /// Returns the lake, unless the table is pinned to a snapshot.
@@ -253,7 +253,7 @@ impl TableProvider for LakeTableProvider {
         }
         let inside = within.map(|Range { start, end }| {
             let index = || ident(INDEX_COLUMN);
-            index().gt_eq(lit(bigint(start))).and(index().lt(lit(bigint(end))))
+            index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
         });
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
         let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
@@ -269,10 +269,10 @@ impl TableProvider for LakeTableProvider {
         let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.build_plan(state, &files);
         };
-        let is_narrow = self.long_value_sizes(projection, filters)?.is_none();
+        let is_narrow = self.long_value_sizes(projection, filters)?.is_empty();
         let (short, long): (Vec<_>, Vec<_>) = files
             .into_iter()
-            .partition(|file| is_narrow || file.long_values.rows_at_once() >= more.batch_size());
+            .partition(|file| is_narrow || file.long_values.max_batch_rows() >= more.batch_size());
         let mut scans = Vec::new();
         if !short.is_empty() {
             scans.push(BatchSizeOverride::clone(&more).wrap_plan(scan.build_plan(state, &short)?));

@@ -118,7 +118,7 @@ pub(crate) fn estimate_statistics(
     };
     let (rows, columns) = (sum(|file| file.rows), read.fields());
     let has_texts = columns.iter().any(|column| may_be_long(column));
-    let long = if has_texts { sum(|file| file.long_values.bytes()) } else { 0 };
+    let long = if has_texts { sum(|file| file.long_values.total_bytes()) } else { 0 };
     let bytes = rows.saturating_mul(VALUE_BYTES * columns.len()).saturating_add(long);
     Statistics::new_unknown(schema)
         .with_num_rows(Precision::Inexact(rows))

@@ -31,7 +31,7 @@ use writ_lake_store::derived;
 use writ_lake_store::derived::DerivedTable;
 use writ_lake_store::lake_view::LakeView;
 use writ_lake_store::records::columns;
-use writ_lake_store::records::row::bigint;
+use writ_lake_store::records::row::to_bigint;
 use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::time::Timestamp;
 use writ_proto::redaction::DATABASE_SET;
@@ -238,7 +238,7 @@ impl SqlEngine {
         // This session is used only for planning.
         let context = crate::derive::session_over_tables(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
-        let schema = derived::plain(newer.schema().as_arrow());
+        let schema = derived::storage_schema(newer.schema().as_arrow());
         let derived = context.read_table(self.table_provider(RowSubset::Derived(table), schema))?;
         derived.union(newer)
     }
@@ -380,7 +380,7 @@ impl CheckpointsPartition {
             Arc::new(all.iter().map(get).collect::<StringArray>())
         };
         let integer = |get: fn(&CheckpointsTableRow) -> u64| {
-            Arc::new(all.iter().map(|shown| Some(bigint(get(shown)))).collect::<Int64Array>())
+            Arc::new(all.iter().map(|shown| Some(to_bigint(get(shown)))).collect::<Int64Array>())
         };
         let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
         // The lake knows only its current key, not earlier ones.
@@ -449,7 +449,7 @@ impl PartitionStream for CheckpointsPartition {
         let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
         let read = move || -> Result<_> {
             let mut all =
-                checkpoint_bundles::all(this.lake.directory()).map_err(from_store)?.peekable();
+                checkpoint_bundles::read_all(this.lake.directory()).map_err(from_store)?.peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
                 let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
@@ -489,13 +489,13 @@ pub(crate) mod tests {
         fn key(&self) -> PublicKey {
             PublicKey([0; 32])
         }
-        fn retired(
+        fn retirement_proof(
             &self,
         ) -> std::result::Result<Option<writ_audit::retirement::SignedRetirement>, StoreError>
         {
             Ok(None)
         }
-        fn erased(
+        fn erasure_orders(
             &self,
         ) -> std::result::Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
             Ok(Vec::new())

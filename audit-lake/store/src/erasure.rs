@@ -31,7 +31,7 @@ pub struct ErasureFilter {
 
 impl ErasureFilter {
     /// Returns true if the record is selected.
-    pub fn has(&self, record: &Record) -> bool {
+    pub fn matches(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
             RecordBody::Intent(intent) => {
                 let (session, id) = (&intent.session, Some(&intent.statement));
@@ -70,17 +70,17 @@ pub struct ErasureOrder {
 impl ErasureOrder {
     /// Returns true if the order covers this record, which is at lake index `index`.
     pub fn covers(&self, index: u64, record: &Record) -> bool {
-        index < self.records && self.of.has(record)
+        index < self.records && self.of.matches(record)
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn bytes_to_sign(&self) -> Vec<u8> {
         // Serializing strings and numbers cannot fail.
         [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
     /// Signs the order with `key`.
     pub fn sign(self, key: &SigningKey) -> SignedErasure {
-        SignedErasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
+        SignedErasure { signature: hex::encode(key.sign(&self.bytes_to_sign())), order: self }
     }
 }
 
@@ -110,8 +110,8 @@ pub struct SignedErasure {
 
 impl SignedErasure {
     /// Returns true if one of `keys` signed the order.
-    pub(crate) fn is_by(&self, keys: &[PublicKey]) -> bool {
-        let (bytes, signature) = (self.order.bytes(), hex::decode(&self.signature));
+    pub(crate) fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
+        let (bytes, signature) = (self.order.bytes_to_sign(), hex::decode(&self.signature));
         signature.is_ok_and(|signature| keys.iter().any(|key| key.verifies(&bytes, &signature)))
     }
 

@@ -23,12 +23,12 @@ pub struct LakeState {
     files: RwLock<Arc<Vec<DataFile>>>,
     checkpoint: RwLock<Option<Checkpoint>>,
     position: RwLock<LakePosition>,
-    retired: RwLock<Option<SignedRetirement>>,
+    retirement: RwLock<Option<SignedRetirement>>,
     /// The erasure orders. They do not change while the lake runs.
-    pub(crate) erased: Vec<SignedErasure>,
+    pub(crate) erasures: Vec<SignedErasure>,
     pending: AtomicU64,
     /// The lake index after the last record that is in the derived tables.
-    derived: AtomicU64,
+    derived_end: AtomicU64,
     failed_commits: AtomicU64,
     /// Whether the last commit failed.
     is_failing: AtomicBool,
@@ -75,10 +75,10 @@ impl LakeState {
             files: RwLock::new(Arc::new(files)),
             checkpoint: RwLock::new(checkpoint),
             position: RwLock::new(position),
-            retired: RwLock::new(retired),
-            erased: Vec::new(),
+            retirement: RwLock::new(retired),
+            erasures: Vec::new(),
             pending: AtomicU64::new(0),
-            derived: AtomicU64::new(0),
+            derived_end: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
             failed_commits: AtomicU64::new(0),
             duplicates: AtomicU64::new(0),
@@ -87,8 +87,8 @@ impl LakeState {
     }
 
     /// Sets the erasure orders.
-    pub fn with_erased(self, erased: Vec<SignedErasure>) -> Self {
-        Self { erased, ..self }
+    pub fn with_erasures(self, erased: Vec<SignedErasure>) -> Self {
+        Self { erasures: erased, ..self }
     }
 
     /// Returns the currently visible files. They always reflect whole commits (L3).
@@ -98,8 +98,8 @@ impl LakeState {
     }
 
     /// Returns the signed proof for the records that retention has deleted.
-    pub(crate) fn retired(&self) -> Option<SignedRetirement> {
-        self.retired.read().clone()
+    pub(crate) fn retirement(&self) -> Option<SignedRetirement> {
+        self.retirement.read().clone()
     }
 
     /// The last checkpoint.
@@ -125,10 +125,10 @@ impl LakeState {
     }
 
     /// Atomically publishes a committed change (L3).
-    pub(crate) fn show(&self, change: &TableChange) {
+    pub(crate) fn publish_change(&self, change: &TableChange) {
         self.is_failing.store(false, Ordering::Relaxed);
         self.written
-            .fetch_add(change.added().map_or(0, |added| added.file.count), Ordering::Relaxed);
+            .fetch_add(change.added_file().map_or(0, |added| added.file.count), Ordering::Relaxed);
         let mut files = self.files.write();
         let files = Arc::make_mut(&mut files);
         match change {
@@ -141,7 +141,7 @@ impl LakeState {
                 files.splice(from..from + replaced.len(), [added.file.clone()]);
             }
             TableChange::Retire { retirement, left, replaced } => {
-                *self.retired.write() = Some(retirement.clone());
+                *self.retirement.write() = Some(retirement.clone());
                 files.splice(..replaced.len(), left.iter().map(|left| left.file.clone()));
             }
             TableChange::Columns { .. } | TableChange::Erase { .. } => {}
@@ -154,16 +154,16 @@ impl LakeState {
     }
 
     /// Notes that the derived tables cover the records before lake index `end`.
-    pub(crate) fn derived(&self, end: u64) {
-        self.derived.store(end, Ordering::Relaxed);
+    pub(crate) fn set_derived_end(&self, end: u64) {
+        self.derived_end.store(end, Ordering::Relaxed);
     }
 
-    pub(crate) fn commit_failed(&self) {
+    pub(crate) fn count_failed_commit(&self) {
         self.is_failing.store(true, Ordering::Relaxed);
         self.failed_commits.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn checkpointed(&self, checkpoint: Checkpoint) {
+    pub(crate) fn set_checkpoint(&self, checkpoint: Checkpoint) {
         *self.checkpoint.write() = Some(checkpoint);
     }
 
@@ -171,7 +171,7 @@ impl LakeState {
         self.pending.store(records as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn dropped_duplicates(&self, records: u64) {
+    pub(crate) fn count_duplicates(&self, records: u64) {
         self.duplicates.fetch_add(records, Ordering::Relaxed);
     }
 
@@ -188,7 +188,7 @@ impl LakeState {
             underived_records: position
                 .frontier
                 .size()
-                .saturating_sub(self.derived.load(Ordering::Relaxed)),
+                .saturating_sub(self.derived_end.load(Ordering::Relaxed)),
             checkpoint: self.checkpoint_number(),
             failed_commits: self.failed_commits.load(Ordering::Relaxed),
             duplicates: self.duplicates.load(Ordering::Relaxed),

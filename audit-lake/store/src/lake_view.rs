@@ -36,16 +36,17 @@ pub trait LakeView: Debug + Send + Sync {
     fn key(&self) -> PublicKey;
 
     /// Returns the signed proof for the records that retention has deleted, if any.
-    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError>;
+    fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError>;
 
     /// Returns the erasure orders.
-    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError>;
+    fn erasure_orders(&self) -> Result<Vec<SignedErasure>, StoreError>;
 
     /// Returns a snapshot of the current state.
     fn snapshot(&self) -> Result<LakeSnapshot, StoreError> {
         // Read the manifest first, so that the files cover every derived record.
-        let (derived, files) = (derived::read(self.directory(), self.key()), self.files()?);
-        let derived = derived.of(files.first().map_or(0, |file| file.first));
+        let (derived, files) =
+            (derived::manifest_or_empty(self.directory(), self.key()), self.files()?);
+        let derived = derived.matching_or_empty(files.first().map_or(0, |file| file.first));
         Ok(LakeSnapshot { files, derived })
     }
 }
@@ -63,11 +64,11 @@ impl LakeView for LakeState {
         self.key
     }
 
-    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
-        Ok(Self::retired(self))
+    fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError> {
+        Ok(Self::retirement(self))
     }
 
-    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError> {
-        Ok(self.erased.clone())
+    fn erasure_orders(&self) -> Result<Vec<SignedErasure>, StoreError> {
+        Ok(self.erasures.clone())
     }
 }

@@ -36,7 +36,8 @@ pub(crate) fn run(
     let tables = if tables.is_dir() { tables } else { dir.to_owned() };
     let progress = |done, all| said.say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
-    let extent = verify::VerifyOptions { kept: &kept, since: days.map(ago), progress: &progress };
+    let extent =
+        verify::VerifyOptions { external: &kept, since: days.map(ago), progress: &progress };
     let mut report = writ_audit_lake::verify::verify_with(&tables, &[key], extent)
         .map_err(|e| Failure::no(e.to_string()))?;
     report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));
@@ -78,7 +79,7 @@ fn copy_of_bucket(
 
     use writ_lake_store::bucket::{Bucket, fetch};
     let Some(address) = dir.to_str().filter(|dir| dir.contains("://")) else { return Ok(None) };
-    let bucket = Bucket::at(address).map_err(|error| Failure::usage(error.to_string()))?;
+    let bucket = Bucket::open(address).map_err(|error| Failure::usage(error.to_string()))?;
     let private = std::fs::Permissions::from_mode(0o700);
     let copy = tempfile::Builder::new().prefix("writ-verify-").permissions(private).tempdir();
     let copy = copy.map_err(|e| {

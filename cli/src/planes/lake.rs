@@ -31,7 +31,7 @@ use crate::setup::layout::check_owner;
 const REASON_BYTES_MAX: usize = 500;
 
 fn config(file: LakeFile) -> Result<LakeConfig> {
-    let bucket = file.bucket.as_deref().map(Bucket::at).transpose();
+    let bucket = file.bucket.as_deref().map(Bucket::open).transpose();
     let share_bytes = file.worker_share_bytes.unwrap_or(SHARE_BYTES);
     Ok(LakeConfig {
         bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),

@@ -20,13 +20,13 @@ use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::{DataFrame, SessionContext};
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::tables::{
-    ACCESS_ORDER, DerivedRows, ENDED, NEWEST, OpenRecords, open_records_sql, plain,
+    ACCESS_ORDER, DerivedRows, ENDED, NEWEST, OpenRecords, open_records_sql, storage_schema,
 };
 use writ_lake_store::derived::{DerivedTable, OPEN_BYTES_MAX};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_store::records::columns;
-use writ_lake_store::records::data_files::{bytes_of_records, part_records};
+use writ_lake_store::records::data_files::{read_batch_size, total_record_bytes};
 use writ_lake_store::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 
 use crate::provider::{LakeTableProvider, RowSubset, register_stores};
@@ -73,12 +73,12 @@ async fn derive_rows(
             columns::schema(),
         ))
     };
-    let mut left = open_records_sql(open.are_aside);
+    let mut left = open_records_sql(open.has_set_aside);
     left.push_str(" ORDER BY lake_index");
     let open = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
     // Their texts may be long.
     let overlaps = |file: &&DataFile| file.first < range.end && file.end() > range.start;
-    let at_once = files.iter().filter(overlaps).map(part_records).min().unwrap_or(1);
+    let at_once = files.iter().filter(overlaps).map(read_batch_size).min().unwrap_or(1);
     let all = session_over_tables(&runtime, at_once, vec![new(), open])?;
     let new = session_over_tables(&runtime, at_once, vec![new()])?;
     let ended = |of| ENDED.replace("{all}", of);
@@ -92,11 +92,11 @@ async fn derive_rows(
         parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
     }
     let open = collect_into_batch(all.sql(&left).await?).await?;
-    let is_aside = bytes_of_records(&open) > OPEN_BYTES_MAX;
+    let is_aside = total_record_bytes(&open) > OPEN_BYTES_MAX;
     let newest = collect_into_batch(new.sql(NEWEST).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
-    Ok(DerivedRows { parts, open, is_aside, newest })
+    Ok(DerivedRows { parts, open, is_set_aside: is_aside, newest })
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.
@@ -124,7 +124,7 @@ pub(crate) fn session_over_tables(
 }
 
 async fn collect_into_batch(rows: DataFrame) -> Result<RecordBatch> {
-    let schema = plain(rows.schema().as_arrow());
+    let schema = storage_schema(rows.schema().as_arrow());
     let batches = rows.collect().await?;
     let again =
         |batch: &RecordBatch| RecordBatch::try_new(Arc::clone(&schema), batch.columns().to_vec());

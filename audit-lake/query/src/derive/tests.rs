@@ -16,11 +16,12 @@ use writ_lake_store::delta::log::{CommittedFile, DeltaLog};
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::{
     DIRECTORY, DerivedFile, DerivedManifest, DerivedTable, LIST, OPEN_BYTES_MAX, STEP_BYTES,
-    SignedDerivedManifest, extend, merging, put, read, said, write_list,
+    SignedDerivedManifest, derive_next_part, manifest_or_empty, merging, verified_manifest,
+    write_batch, write_manifest,
 };
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
-use writ_lake_store::records::row::{ColumnAccessRow, RecordRow, bigint};
+use writ_lake_store::records::row::{ColumnAccessRow, RecordRow, to_bigint};
 use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::verify::{Finding, check_derived};
 use writ_lake_store::views::VIEWS;
@@ -91,11 +92,11 @@ fn random_records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
         let source = any.below(3);
         let running = running.entry(source).or_default();
         let mut row = RecordRow {
-            lake_index: bigint(index),
+            lake_index: to_bigint(index),
             source: format!("edge-{source}"),
-            seq: bigint(index),
+            seq: to_bigint(index),
             // Clocks differ.
-            at: bigint(1_000_000 + index * 10 + any.below(500)),
+            at: to_bigint(1_000_000 + index * 10 + any.below(500)),
             record: vec![7; RECORD_BYTES],
             ..RecordRow::default()
         };
@@ -118,7 +119,7 @@ fn random_records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
             12..30 if !running.statements.is_empty() => {
                 row.kind = "outcome";
                 row.statement_id = take_random(any, &mut running.statements);
-                row.rows = Some(bigint(any.below(9)));
+                row.rows = Some(to_bigint(any.below(9)));
             }
             _ => {
                 row.kind = "intent";
@@ -141,7 +142,7 @@ struct FakeLakeView {
 }
 
 impl LakeView for FakeLakeView {
-    fn erased(&self) -> Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
+    fn erasure_orders(&self) -> Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
         Ok(Vec::new())
     }
 
@@ -154,7 +155,9 @@ impl LakeView for FakeLakeView {
     fn key(&self) -> PublicKey {
         key().public()
     }
-    fn retired(&self) -> Result<Option<writ_audit::retirement::SignedRetirement>, StoreError> {
+    fn retirement_proof(
+        &self,
+    ) -> Result<Option<writ_audit::retirement::SignedRetirement>, StoreError> {
         Ok(None)
     }
 }
@@ -170,7 +173,7 @@ impl FakeLakeView {
 
     fn write_file(&self, rows: &[RecordRow]) -> DataFile {
         let first = u64::try_from(rows[0].lake_index).expect("an index");
-        let batch = columns::batch(rows).expect("a batch");
+        let batch = columns::to_batch(rows).expect("a batch");
         let records = self.directory().join(writ_lake_store::delta::table::DIRECTORY);
         let listed = data_files::write(&records, (first, rows.len() as u64), [Ok(batch)]);
         listed.expect("written").file
@@ -182,8 +185,15 @@ impl FakeLakeView {
 
     fn derive_step(&self, records: u64) -> bool {
         let files = self.files().expect("files");
-        extend(self.directory(), &files, records * RECORD_BYTES as u64, None, &key(), derive)
-            .expect("derived")
+        derive_next_part(
+            self.directory(),
+            &files,
+            records * RECORD_BYTES as u64,
+            None,
+            &key(),
+            derive,
+        )
+        .expect("derived")
     }
 
     /// Returns the verifier's findings.
@@ -194,7 +204,7 @@ impl FakeLakeView {
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public()];
-        let said = said(self.directory(), &keys);
+        let said = verified_manifest(self.directory(), &keys);
         check_derived(self.directory(), (said, &keys), (&log, 0), derive, &mut findings);
         findings
     }
@@ -279,7 +289,7 @@ fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
     let lake = FakeLakeView::new();
     lake.publish(vec![lake.write_file(&random_records(&mut TestRng(7), 250))]);
     assert!(lake.derive_step(100) && lake.derive_step(100));
-    let derived = read(lake.directory(), key().public());
+    let derived = manifest_or_empty(lake.directory(), key().public());
     assert_eq!((derived.parts.len(), derived.end()), (2, 200));
     (lake, derived)
 }
@@ -323,25 +333,26 @@ fn tampering_with_a_derived_table_is_detected() {
         let file = std::fs::File::open(lake.path(stored)).expect("opened");
         let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build();
         let rows = reader.expect("a reader").next().expect("rows").expect("rows");
-        let less = put(&directory, DerivedTable::Access, rows.slice(1, rows.num_rows() - 1));
+        let less =
+            write_batch(&directory, DerivedTable::Access, rows.slice(1, rows.num_rows() - 1));
         let text = serde_json::to_string(&derived).expect("text");
         let (old, new) =
             (serde_json::to_string(stored), serde_json::to_string(&less.expect("put")));
         let text = text.replace(&old.expect("text"), &new.expect("text"));
         let altered = serde_json::from_str(&text).expect("a list");
-        write_list(&directory, &altered, &key()).expect("written");
+        write_manifest(&directory, &altered, &key()).expect("written");
         let findings = lake.findings();
         assert!(matches!(findings[..], [Finding::DerivedAltered { .. }]), "{findings:?}");
     }
     // Records that are in no table.
     let mut hides = derived.clone();
     hides.parts[1].steps = vec![240];
-    write_list(&directory, &hides, &key()).expect("written");
+    write_manifest(&directory, &hides, &key()).expect("written");
     assert_ne!(lake.findings(), []);
     hides.parts[1].steps = vec![1_000];
-    write_list(&directory, &hides, &key()).expect("written");
+    write_manifest(&directory, &hides, &key()).expect("written");
     assert_eq!(lake.findings().len(), 1);
-    write_list(&directory, &derived, &key()).expect("written");
+    write_manifest(&directory, &derived, &key()).expect("written");
     assert_eq!(lake.findings(), [], "the control");
 }
 
@@ -379,7 +390,7 @@ async fn damaged_or_forged_manifest_does_not_change_query_results() {
     }
     // It is made again.
     assert!(lake.derive_step(100));
-    assert_eq!(read(lake.directory(), key().public()).end(), 100);
+    assert_eq!(manifest_or_empty(lake.directory(), key().public()).end(), 100);
     assert_matches_records(&lake, &engine, "made again").await;
 }
 
@@ -391,7 +402,7 @@ fn unreferenced_derived_files_are_removed_after_a_grace_period() {
     std::fs::write(&left, "half of it").expect("written");
     let opened = lake.path(&derived.open[0]);
     // All of it was written an hour ago.
-    for name in writ_lake_store::delta::log::names(&directory).expect("names") {
+    for name in writ_lake_store::delta::log::sorted_file_names(&directory).expect("names") {
         let file = std::fs::File::options().write(true).open(directory.join(name)).expect("opened");
         let written = file.metadata().and_then(|file| file.modified()).expect("a time");
         file.set_modified(written - Duration::from_secs(3_600)).expect("set");
@@ -411,7 +422,7 @@ async fn old_parts_are_merged_and_still_verified() {
     while lake.derive_step(14) {
         steps += 1;
     }
-    let derived = read(lake.directory(), key().public());
+    let derived = manifest_or_empty(lake.directory(), key().public());
     let merged = derived.parts.iter().map(|part| part.steps.len());
     assert_eq!(merged.collect::<Vec<_>>(), [merging::MERGE_PARTS, steps - merging::MERGE_PARTS]);
     assert_matches_records(&lake, &engine, "after a merge").await;
@@ -424,9 +435,9 @@ async fn old_parts_are_merged_and_still_verified() {
     let moved = arrow::compute::concat_batches(&rows.schema(), [&last, &first]).expect("rows");
     let directory = lake.directory().join(DIRECTORY);
     let mut altered = derived.clone();
-    let moved = put(&directory, DerivedTable::Access, moved).expect("put");
+    let moved = write_batch(&directory, DerivedTable::Access, moved).expect("put");
     altered.parts[0].files.insert(DerivedTable::Access, moved);
-    write_list(&directory, &altered, &key()).expect("written");
+    write_manifest(&directory, &altered, &key()).expect("written");
     let findings = lake.findings();
     assert!(matches!(findings[..], [Finding::DerivedAltered { .. }]), "{findings:?}");
 }
@@ -438,7 +449,7 @@ async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     let lake = FakeLakeView::new();
     let count = OPEN_BYTES_MAX / LONG as u64 + 32;
     let row = |index: u64, kind, id: u64| RecordRow {
-        lake_index: bigint(index),
+        lake_index: to_bigint(index),
         source: "edge-1".to_owned(),
         kind,
         statement_id: Some(format!("st-{id}")),
@@ -454,14 +465,14 @@ async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     files.push(lake.write_file(&ended));
     lake.publish(files);
     let after = |when: &str| {
-        assert_eq!(read(lake.directory(), key().public()).open.len(), 2, "{when}");
+        assert_eq!(manifest_or_empty(lake.directory(), key().public()).open.len(), 2, "{when}");
         assert_eq!(lake.findings(), [], "{when}");
     };
     after("set aside");
     assert_matches_records(&lake, &engine, "with the ends among the records").await;
     while lake.derive_step(5) {}
     after("with late ends");
-    assert!(read(lake.directory(), key().public()).end() > count, "the control");
+    assert!(manifest_or_empty(lake.directory(), key().public()).end() > count, "the control");
     assert_matches_records(&lake, &engine, "with late ends").await;
     let count = engine.query("SELECT count(ended_at) FROM statements").await.expect("answered");
     assert_eq!(format_rows(&count), [(ended.len()).to_string()]);
@@ -492,7 +503,7 @@ async fn query_opens_only_the_files_that_it_needs() {
     std::fs::remove_file(oldest).expect("removed");
     ask("SELECT * FROM records").await.expect_err("the control");
     assert_eq!(ask(newest).await.expect("nothing is joined with old records"), before.0);
-    for part in read(lake.directory(), lake.key()).parts {
+    for part in manifest_or_empty(lake.directory(), lake.key()).parts {
         part.files
             .values()
             .for_each(|file| std::fs::remove_file(lake.path(file)).expect("removed"));

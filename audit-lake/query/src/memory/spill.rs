@@ -20,7 +20,7 @@ use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use writ_lake_pg_dialect::error::NEARLY_FULL;
 use writ_lake_store::disk_space::{RESERVE_BYTES, has_free};
-use writ_lake_store::ingest::blocking;
+use writ_lake_store::ingest::run_blocking;
 use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
 
 use crate::memory::file_remover::FileRemover;
@@ -118,7 +118,7 @@ impl SpillManager {
         {
             return write(&mut dirty);
         }
-        blocking(|| {
+        run_blocking(|| {
             let mut dirty = self.dirty.lock();
             while self.remover.is_busy() && is_full() {
                 MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));

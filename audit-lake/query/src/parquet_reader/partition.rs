@@ -16,7 +16,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use object_store::{GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use parquet::file::metadata::PageIndexPolicy;
-use writ_lake_store::records::empty_strings::with_addresses;
+use writ_lake_store::records::empty_strings::pad_empty_buffers;
 
 use super::predicate::ScanPredicate;
 use super::row_group::{DecodedBatch, ScanRowGroup};
@@ -67,7 +67,7 @@ impl PartitionReader {
                 let count = RecordBatchOptions::new().with_row_count(Some(rows.wanted.len()));
                 let all = RecordBatch::try_new_with_options(schema, columns, &count)?;
                 let wanted = filter_record_batch(&all, &BooleanArray::from(rows.wanted))?;
-                return Ok(Some(with_addresses(&wanted)?));
+                return Ok(Some(pad_empty_buffers(&wanted)?));
             } else if let Some((object, group)) = self.groups.pop_front() {
                 self.start_row_group(&object, &group).await?;
             } else if let Some(file) = self.files.next() {

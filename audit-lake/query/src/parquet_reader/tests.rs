@@ -48,7 +48,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let file = |(number, rows): (u64, &[RecordRow])| {
         let (path, count) = (format!("{number}.parquet"), rows.len() as u64);
         let schema = if number == 0 { 1 } else { columns::VERSION };
-        let batch = columns::batch_of(schema, rows).expect("a batch");
+        let batch = columns::to_batch_for_version(schema, rows).expect("a batch");
         let small = WriterProperties::builder()
             .set_max_row_group_row_count(Some(170))
             .set_write_batch_size(20)
@@ -78,8 +78,10 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     register_stores(&read.runtime_env(), lake.path()).expect("known");
     let files = LakeTableProvider::from_snapshot(snapshot, RowSubset::Records, columns::schema());
     read.register_table("r", Arc::new(files)).expect("a table");
-    let all =
-        MemTable::try_new(columns::schema(), vec![vec![columns::batch(&rows).expect("a batch")]]);
+    let all = MemTable::try_new(
+        columns::schema(),
+        vec![vec![columns::to_batch(&rows).expect("a batch")]],
+    );
     kept.register_table("r", Arc::new(all.expect("a table"))).expect("a table");
     (lake, [read, kept])
 }

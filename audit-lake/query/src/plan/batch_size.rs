@@ -54,8 +54,8 @@ impl ExecutionStrategy for BatchSizeOverride {
 /// Returns the batch size for `plan`, in a session whose default batch size is `rule`.
 pub(crate) fn for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
     let long = long_value_sizes(plan)?;
-    if !long.is_none() || rule != ROWS_AT_ONCE {
-        return Ok(long.rows_at_once().min(rule));
+    if !long.is_empty() || rule != ROWS_AT_ONCE {
+        return Ok(long.max_batch_rows().min(rule));
     }
     let is_long = |expr: &Expr| {
         Ok(match expr {
@@ -82,9 +82,10 @@ fn long_value_sizes(plan: &LogicalPlan) -> Result<LongValueSizes> {
             && let Ok(table) = source_as_provider(&scan.source)
         {
             if let Some(barrier) = table.downcast_ref::<SecurityBarrier>() {
-                long = long.and(long_value_sizes(barrier.plan())?);
+                long = long.combine(long_value_sizes(barrier.plan())?);
             } else if let Some(files) = table.downcast_ref::<LakeTableProvider>() {
-                long = long.and(files.long_value_sizes(scan.projection.as_ref(), &scan.filters)?);
+                long =
+                    long.combine(files.long_value_sizes(scan.projection.as_ref(), &scan.filters)?);
             }
         }
         Ok(TreeNodeRecursion::Continue)

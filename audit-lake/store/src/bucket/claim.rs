@@ -33,7 +33,7 @@ pub fn claim(
         return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
     };
     let anothers = || {
-        bucket.refused(format!(
+        bucket.setup_error(format!(
             "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
             key_file.display()
         ))
@@ -42,24 +42,24 @@ pub fn claim(
     if there.is_some() && !key_file.exists() {
         return Err(anothers());
     }
-    if there.is_none() && key_file.exists() && layout::here(lake)?.is_empty() {
-        return Err(bucket.refused(format!(
+    if there.is_none() && key_file.exists() && layout::list_local_metadata(lake)?.is_empty() {
+        return Err(bucket.setup_error(format!(
             "no lake is in it or on this disk, but the checkpoint key {0} exists; check the bucket's name and prefix, or remove {0} to start a new lake",
             key_file.display()
         )));
     }
     let key = keys::load_or_create(key_file)?;
-    let own = SignedObject::signed(KEY, format!("{}\n", key.public()).into(), &key);
+    let own = SignedObject::sign(KEY, format!("{}\n", key.public()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
     if there.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
         return Err(anothers());
     }
     // Check that the store supports conditional writes. Everything else depends on them.
     if bucket.put(KEY, &own, PutMode::Create)? {
-        return Err(bucket.refused(
+        return Err(bucket.setup_error(
             "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
-    layout::keep(lake, COPY_OF, format!("{}\n", bucket.address).as_bytes())?;
+    layout::store_download(lake, COPY_OF, format!("{}\n", bucket.address).as_bytes())?;
     Ok(key)
 }

@@ -43,7 +43,7 @@ pub(super) fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static s
 }
 
 /// Returns the cause of a failed request, with advice.
-pub(super) fn explain(error: &dyn Error) -> String {
+pub(super) fn explain_error(error: &dyn Error) -> String {
     let said = error.to_string();
     if let Some((_, advice)) = ADVICE.iter().find(|(part, _)| said.contains(part)) {
         return (*advice).to_owned();
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_looked_at_before_it_is_used() {
+    fn malformed_or_plain_http_endpoint_is_rejected_with_advice() {
         let at = |endpoint: &str| AmazonS3Builder::new().with_endpoint(endpoint);
         assert_eq!(check_endpoint(&AmazonS3Builder::new()), Ok(()));
         assert_eq!(check_endpoint(&at("https://s3.example.org:9000")), Ok(()));

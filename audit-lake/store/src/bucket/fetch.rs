@@ -29,19 +29,21 @@ pub fn fetch(
     directory: &Path,
     progress: ProgressCallback<'_>,
 ) -> Result<Vec<Finding>, StoreError> {
-    let key = bucket.get(KEY)?.ok_or_else(|| bucket.refused("there is no lake in it"))?;
+    let key = bucket.get(KEY)?.ok_or_else(|| bucket.setup_error("there is no lake in it"))?;
     let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));
-    layout::keep(directory, &public.to_string_lossy(), &key.bytes)?;
+    layout::store_download(directory, &public.to_string_lossy(), &key.bytes)?;
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = String::from_utf8_lossy(&key.bytes).parse().ok();
     let mut unsigned = BTreeSet::new();
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
-        if layout::records(name).is_none() && !key.is_some_and(|key| object.is_by(name, key)) {
+        if layout::data_file_range(name).is_none()
+            && !key.is_some_and(|key| object.is_signed_by(name, key))
+        {
             unsigned.insert(name.to_owned());
         }
-        layout::keep(&lake, name, &object.bytes).map(|()| true)
+        layout::store_download(&lake, name, &object.bytes).map(|()| true)
     };
     for read in 1..=READS_MAX {
         if read > 1 {
@@ -64,7 +66,7 @@ pub fn fetch(
             break;
         }
     }
-    let log = log::read(&lake.join(RECORDS), |_| ());
+    let log = log::replay(&lake.join(RECORDS), |_| ());
     let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
     for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
@@ -74,8 +76,8 @@ pub fn fetch(
         }
     }
     let mut names = bucket.list(RECORDS)?;
-    let is_merged = |name: &str| log.merged.iter().any(|merged| merged == name);
-    names.retain(|name| !layout::inside(RECORDS, name).is_some_and(is_merged));
+    let is_merged = |name: &str| log.replaced_files.iter().any(|merged| merged == name);
+    names.retain(|name| !layout::file_name_in(RECORDS, name).is_some_and(is_merged));
     for (done, name) in names.iter().enumerate() {
         progress(done as u64, names.len() as u64);
         copy(name)?;

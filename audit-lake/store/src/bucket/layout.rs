@@ -25,42 +25,47 @@ pub(crate) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
 pub(super) const KEY: &str = "checkpoint.pub";
 
 /// Returns the file name if `name` is directly inside `directory`.
-pub(super) fn inside<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
+pub(super) fn file_name_in<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
     name.strip_prefix(directory)?.strip_prefix('/').filter(|rest| !rest.contains('/'))
 }
 
 /// Returns the version if `name` is a commit.
-pub(super) fn commit(name: &str) -> Option<u64> {
-    log::version_of(inside(LOG, name)?)
+pub(super) fn commit_version(name: &str) -> Option<u64> {
+    log::version_from_name(file_name_in(LOG, name)?)
 }
 
 /// Returns the first lake index and the record count if `name` is a data file.
-pub(super) fn records(name: &str) -> Option<(u64, u64)> {
-    data_files::parse_name(inside(RECORDS, name)?)
+pub(super) fn data_file_range(name: &str) -> Option<(u64, u64)> {
+    data_files::parse_name(file_name_in(RECORDS, name)?)
 }
 
 /// Returns true if `name` is a commit, checkpoint or snapshot. These define the lake's contents.
 pub(super) fn is_history(name: &str) -> bool {
-    commit(name).is_some() || inside(CHECKPOINTS, name).or(inside(SNAPSHOTS, name)).is_some()
+    commit_version(name).is_some()
+        || file_name_in(CHECKPOINTS, name).or(file_name_in(SNAPSHOTS, name)).is_some()
 }
 
 /// Returns true if the file may be overwritten later.
-pub(super) fn changes(name: &str) -> bool {
-    inside(HEADS, name).is_some() || inside(LOG, name) == Some(delta_checkpoints::NEWEST)
+pub(super) fn is_mutable(name: &str) -> bool {
+    file_name_in(HEADS, name).is_some()
+        || file_name_in(LOG, name) == Some(delta_checkpoints::NEWEST)
 }
 
 /// Lists the local files of the lake in `lake`, except data files and temporary files.
-pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
+pub(super) fn list_local_metadata(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
     let mut all = BTreeSet::new();
     for directory in DIRECTORIES {
         let path = lake.join(directory);
-        let mut names = match log::names(&path) {
+        let mut names = match log::sorted_file_names(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             names => names.map_err(file_error(&path))?,
         };
         names.retain(|name| match directory {
             HEADS => !atomic_file::is_temporary(name),
-            LOG => log::version_of(name).is_some() || delta_checkpoints::is_one(name),
+            LOG => {
+                log::version_from_name(name).is_some()
+                    || delta_checkpoints::is_checkpoint_file(name)
+            }
             _ => !log::is_leftover(name),
         });
         all.extend(names.iter().map(|name| format!("{directory}/{name}")));
@@ -78,28 +83,32 @@ pub(super) struct SupersedingFiles {
 
 impl SupersedingFiles {
     /// Collects the snapshots and bundles among `names`.
-    pub(super) fn of(names: &BTreeSet<String>) -> Self {
-        let within = |directory| names.iter().filter_map(move |name| inside(directory, name));
+    pub(super) fn from_names(names: &BTreeSet<String>) -> Self {
+        let within = |directory| names.iter().filter_map(move |name| file_name_in(directory, name));
         Self {
-            snapshot: within(SNAPSHOTS).filter_map(log::version_of).min().unwrap_or(0),
-            bundles: within(CHECKPOINTS).filter_map(checkpoint_bundles::numbers).collect(),
+            snapshot: within(SNAPSHOTS).filter_map(log::version_from_name).min().unwrap_or(0),
+            bundles: within(CHECKPOINTS).filter_map(checkpoint_bundles::range_from_name).collect(),
         }
     }
 
     /// Returns true if a snapshot or bundle makes the file `name` redundant.
-    pub(super) fn stands_for(&self, name: &str) -> bool {
-        if let Some(old) = inside(CHECKPOINTS, name).and_then(checkpoint_bundles::numbers) {
+    pub(super) fn supersedes(&self, name: &str) -> bool {
+        if let Some(old) =
+            file_name_in(CHECKPOINTS, name).and_then(checkpoint_bundles::range_from_name)
+        {
             let mut bundles = self.bundles.iter();
             return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
         }
-        let old = inside(LOG, name).or_else(|| inside(SNAPSHOTS, name));
-        old.and_then(|old| log::version_of(old).or_else(|| delta_checkpoints::version_of(old)))
-            .is_some_and(|old| old < self.snapshot)
+        let old = file_name_in(LOG, name).or_else(|| file_name_in(SNAPSHOTS, name));
+        old.and_then(|old| {
+            log::version_from_name(old).or_else(|| delta_checkpoints::version_from_name(old))
+        })
+        .is_some_and(|old| old < self.snapshot)
     }
 }
 
 /// Atomically writes a downloaded object into the lake in `lake`.
-pub(super) fn keep(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+pub(super) fn store_download(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
     let path = lake.join(name);
     std::fs::create_dir_all(atomic_file::directory_of(&path))
         .and_then(|()| PendingFile::with_contents(lake, bytes, FileAccess::Shared))
@@ -113,21 +122,22 @@ mod tests {
     use crate::checkpoints;
 
     #[test]
-    fn only_what_something_newer_stands_for_is_old() {
+    fn only_files_covered_by_a_snapshot_or_bundle_are_superseded() {
         let commit = |version| format!("{LOG}/{}", log::commit_name(version));
         let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
         let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
         let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
-        let newer =
-            SupersedingFiles::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
-        let none = SupersedingFiles::of(&BTreeSet::new());
+        let newer = SupersedingFiles::from_names(
+            &[snapshot(500), snapshot(750), bundle, checkpoint(202)].into(),
+        );
+        let none = SupersedingFiles::from_names(&BTreeSet::new());
         for old in [commit(0), commit(499), snapshot(250), checkpoint(1), checkpoint(200)] {
-            assert!(newer.stands_for(&old), "{old}");
-            assert!(!none.stands_for(&old), "{old}: a lost disk takes nothing out of the bucket");
+            assert!(newer.supersedes(&old), "{old}");
+            assert!(!none.supersedes(&old), "{old}: a lost disk takes nothing out of the bucket");
         }
         for needed in [commit(500), snapshot(500), checkpoint(201), format!("{LOG}/a"), KEY.into()]
         {
-            assert!(!newer.stands_for(&needed), "{needed}");
+            assert!(!newer.supersedes(&needed), "{needed}");
         }
     }
 }

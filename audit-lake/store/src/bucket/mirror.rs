@@ -39,9 +39,9 @@ pub struct BucketMirror {
     lake: PathBuf,
     key: Arc<SigningKey>,
     /// The objects that are known to be in the bucket.
-    there: Mutex<BTreeSet<String>>,
+    remote_objects: Mutex<BTreeSet<String>>,
     /// The bucket's contents of the mutable files. Locked during a sync.
-    changing: Mutex<BTreeMap<String, Bytes>>,
+    mutable_files: Mutex<BTreeMap<String, Bytes>>,
     /// True once the bucket has accepted a commit from this process. After that, no lake that
     /// started earlier can commit its files.
     has_committed: AtomicBool,
@@ -49,19 +49,19 @@ pub struct BucketMirror {
     version: AtomicU64,
     /// The file that the last commit adds. While that commit is in doubt, the table may need the
     /// file even though it is not visible locally.
-    added: Mutex<Option<String>>,
+    last_added_file: Mutex<Option<String>>,
     superseded: CancellationToken,
 }
 
 impl BucketMirror {
     /// Downloads every file that `lake` lacks, except data files. The bucket must have been
     /// [claimed](super::claim) with `key`.
-    pub fn join(
+    pub fn attach(
         bucket: Arc<Bucket>,
         lake: PathBuf,
         key: Arc<SigningKey>,
     ) -> Result<Self, StoreError> {
-        let here = layout::here(&lake)?;
+        let here = layout::list_local_metadata(&lake)?;
         let mut there = BTreeSet::new();
         // List checkpoints, then the log, then data files, so that a concurrent writer cannot cause
         // a dangling reference.
@@ -72,15 +72,16 @@ impl BucketMirror {
             bucket,
             lake,
             key,
-            there: Mutex::new(there.clone()),
-            changing: Mutex::default(),
+            remote_objects: Mutex::new(there.clone()),
+            mutable_files: Mutex::default(),
             has_committed: AtomicBool::new(false),
             version: AtomicU64::new(0),
-            added: Mutex::default(),
+            last_added_file: Mutex::default(),
             superseded: CancellationToken::new(),
         };
         mirror.check_history(&here, &there)?;
-        let lacks = there.difference(&here).filter(|name| layout::inside(RECORDS, name).is_none());
+        let lacks =
+            there.difference(&here).filter(|name| layout::file_name_in(RECORDS, name).is_none());
         mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
         Ok(mirror)
     }
@@ -92,34 +93,34 @@ impl BucketMirror {
         here: &BTreeSet<String>,
         there: &BTreeSet<String>,
     ) -> Result<(), StoreError> {
-        let is_commit = |name: &&String| layout::commit(name).is_some();
+        let is_commit = |name: &&String| layout::commit_version(name).is_some();
         if !here.iter().any(|name| is_commit(&name)) || !there.iter().any(|name| is_commit(&name)) {
             return Ok(());
         }
         let reason = match here.intersection(there).filter(is_commit).last() {
-            Some(name) if self.bucket.get(name)?.map(|it| it.bytes) == self.read(name)? => {
+            Some(name) if self.bucket.get(name)?.map(|it| it.bytes) == self.read_local(name)? => {
                 return Ok(());
             }
             Some(name) => format!("its {name} differs from the one in {}", self.lake.display()),
             None => format!("it has no commit in common with {}", self.lake.display()),
         };
-        Err(self.bucket.refused(format!(
+        Err(self.bucket.setup_error(format!(
             "{reason}; to use the bucket's data, move that directory away; to use the directory's data, configure an empty bucket"
         )))
     }
 
     /// Copies missing data files in both directions, and uploads all other files that the bucket
     /// lacks.
-    pub(crate) fn complete(&self, log: &DeltaLog) -> Result<(), StoreError> {
+    pub(crate) fn copy_missing_files(&self, log: &DeltaLog) -> Result<(), StoreError> {
         self.version.store(log.version, Ordering::SeqCst);
         let files: Vec<&CommittedFile> = log.files.values().collect();
-        let there = self.there.lock().clone();
-        let names: Vec<String> = files.iter().map(|listed| name_of(&listed.file)).collect();
+        let there = self.remote_objects.lock().clone();
+        let names: Vec<String> = files.iter().map(|listed| object_name(&listed.file)).collect();
         let mut lacks = Vec::new();
         for (name, listed) in names.iter().zip(&files) {
             match (self.lake.join(name).exists(), there.contains(name)) {
                 (true, true) => {}
-                (true, false) => self.put_records(&listed.file)?,
+                (true, false) => self.upload_data_file(&listed.file)?,
                 (false, _) => lacks.push((name.as_str(), Some(listed.sha256.as_str()))),
             }
         }
@@ -127,12 +128,13 @@ impl BucketMirror {
         // records.
         let committed = log.position.frontier.size();
         let is_newer = |name: &&String| {
-            layout::records(name).is_some_and(|(first, n)| first.saturating_add(n) > committed)
+            layout::data_file_range(name)
+                .is_some_and(|(first, n)| first.saturating_add(n) > committed)
                 && !self.lake.join(name).exists()
         };
         lacks.extend(there.iter().filter(is_newer).map(|name| (name.as_str(), None)));
         self.download(lacks)?;
-        self.upload(&mut self.changing.lock())?;
+        self.upload_metadata(&mut self.mutable_files.lock())?;
         tracing::info!(bucket = ?self.bucket, records = committed, "the bucket is up to date");
         Ok(())
     }
@@ -145,14 +147,14 @@ impl BucketMirror {
                 tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
             }
             // Only what the bucket has listed: a commit could name any path.
-            let is_listed = self.there.lock().contains(name);
+            let is_listed = self.remote_objects.lock().contains(name);
             let object = if is_listed { self.bucket.get(name)? } else { None };
             let is_own = |object: &SignedObject| match sha256 {
                 Some(committed) => log::sha256(&object.bytes) == committed,
-                None => object.is_by(name, self.key.public()),
+                None => object.is_signed_by(name, self.key.public()),
             };
             match object {
-                Some(own) if is_own(&own) => layout::keep(&self.lake, name, &own.bytes)?,
+                Some(own) if is_own(&own) => layout::store_download(&self.lake, name, &own.bytes)?,
                 // Old files may have been removed since the listing.
                 None if sha256.is_none() => {}
                 Some(_) if sha256.is_none() && !layout::is_history(name) => {
@@ -162,7 +164,7 @@ impl BucketMirror {
                     );
                 }
                 _ => {
-                    return Err(self.bucket.refused(format!(
+                    return Err(self.bucket.setup_error(format!(
                         "{name} is missing, or not as the lake wrote and signed it. Find out who else writes there; `writ audit verify {:?}` \
                          shows details. To start the lake, restore that object, or delete it if the lake never wrote it",
                         self.bucket
@@ -174,7 +176,7 @@ impl BucketMirror {
     }
 
     /// Reads a local file. Returns `None` if it no longer exists.
-    fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+    fn read_local(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let path = self.lake.join(name);
         match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -182,64 +184,70 @@ impl BucketMirror {
         }
     }
 
-    fn put_records(&self, file: &DataFile) -> Result<(), StoreError> {
-        let name = name_of(file);
-        if self.there.lock().contains(&name) {
+    fn upload_data_file(&self, file: &DataFile) -> Result<(), StoreError> {
+        let name = object_name(file);
+        if self.remote_objects.lock().contains(&name) {
             return Ok(());
         }
         let path = self.lake.join(&name);
-        self.create(name, std::fs::read(&path).map_err(file_error(&path))?.into())
+        self.create_signed_object(name, std::fs::read(&path).map_err(file_error(&path))?.into())
     }
 
-    fn create(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
-        let object = SignedObject::signed(&name, bytes, &self.key);
-        self.end_if(self.superseded.is_cancelled() || !self.bucket.create(&name, &object)?)?;
-        self.there.lock().insert(name);
+    fn create_signed_object(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
+        let object = SignedObject::sign(&name, bytes, &self.key);
+        self.fail_if_superseded(
+            self.superseded.is_cancelled() || !self.bucket.create(&name, &object)?,
+        )?;
+        self.remote_objects.lock().insert(name);
         Ok(())
     }
 
     /// Uploads a commit and the file that it adds. After an error the commit may have taken effect,
     /// or still may, so only the identical commit may be retried.
-    pub(crate) fn commit(
+    pub(crate) fn upload_commit(
         &self,
         version: u64,
         text: &str,
         added: Option<&DataFile>,
     ) -> Result<(), StoreError> {
-        *self.added.lock() = added.map(name_of);
-        added.map_or(Ok(()), |file| self.put_records(file))?;
+        *self.last_added_file.lock() = added.map(object_name);
+        added.map_or(Ok(()), |file| self.upload_data_file(file))?;
         self.version.store(version, Ordering::SeqCst);
-        self.create(commit_name(version), text.to_owned().into())?;
-        self.check_not_passed(version)?;
+        self.create_signed_object(commit_name(version), text.to_owned().into())?;
+        self.check_not_overtaken(version)?;
         self.has_committed.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Uploads a checkpoint, with the same retry rule as for a commit.
-    pub(crate) fn seal(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
+    pub(crate) fn upload_checkpoint(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
         self.check_is_newest()?;
         let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(signed.content.number));
-        self.create(name, checkpoints::render(signed).into())
+        self.create_signed_object(name, checkpoints::render(signed).into())
     }
 
     /// Uploads the files that the bucket lacks, except data files. Returns the files that are then
     /// in both places.
-    fn upload(
+    fn upload_metadata(
         &self,
         changing: &mut BTreeMap<String, Bytes>,
     ) -> Result<BTreeSet<String>, StoreError> {
-        let here = layout::here(&self.lake)?;
+        let here = layout::list_local_metadata(&self.lake)?;
         let (changes, mut both): (BTreeSet<_>, _) =
-            here.into_iter().partition(|name| layout::changes(name));
+            here.into_iter().partition(|name| layout::is_mutable(name));
         // Mutable files refer to the others, so read them before listing the others, and upload
         // them last.
-        let read = changes.into_iter().map(|name| Ok((self.read(&name)?, name)));
+        let read = changes.into_iter().map(|name| Ok((self.read_local(&name)?, name)));
         let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
-        both.extend(layout::here(&self.lake)?.into_iter().filter(|name| !layout::changes(name)));
-        let lacks: Vec<String> = both.difference(&self.there.lock()).cloned().collect();
+        both.extend(
+            layout::list_local_metadata(&self.lake)?
+                .into_iter()
+                .filter(|name| !layout::is_mutable(name)),
+        );
+        let lacks: Vec<String> = both.difference(&self.remote_objects.lock()).cloned().collect();
         for name in lacks {
-            match self.read(&name)? {
-                Some(bytes) => self.create(name, bytes)?,
+            match self.read_local(&name)? {
+                Some(bytes) => self.create_signed_object(name, bytes)?,
                 None => drop(both.remove(&name)),
             }
         }
@@ -249,7 +257,7 @@ impl BucketMirror {
             };
             self.bucket.put(
                 &name,
-                &SignedObject::signed(&name, bytes.clone(), &self.key),
+                &SignedObject::sign(&name, bytes.clone(), &self.key),
                 PutMode::Overwrite,
             )?;
             changing.insert(name, bytes);
@@ -263,66 +271,70 @@ impl BucketMirror {
         let version = self.version.load(Ordering::SeqCst);
         let is_passed = self.bucket.get(&commit_name(version + 1))?.is_some()
             || self.has_snapshot(version + 1)?;
-        self.end_if(is_passed && self.version.load(Ordering::SeqCst) == version)
+        self.fail_if_superseded(is_passed && self.version.load(Ordering::SeqCst) == version)
     }
 
     /// Fails if another lake is so far ahead that it has already removed its commit `version`,
     /// leaving the name free. A lake does that only after uploading a later snapshot, and this
     /// lake's snapshots are all of earlier commits.
-    fn check_not_passed(&self, version: u64) -> Result<(), StoreError> {
-        self.end_if(self.has_snapshot(version)?)
+    fn check_not_overtaken(&self, version: u64) -> Result<(), StoreError> {
+        self.fail_if_superseded(self.has_snapshot(version)?)
     }
 
     /// Returns true if the bucket has a snapshot of version `least` or later.
     fn has_snapshot(&self, least: u64) -> Result<bool, StoreError> {
         let names = self.bucket.list(SNAPSHOTS)?;
-        let versions = names.iter().filter_map(|name| layout::inside(SNAPSHOTS, name));
-        Ok(versions.filter_map(log::version_of).any(|version| version >= least))
+        let versions = names.iter().filter_map(|name| layout::file_name_in(SNAPSHOTS, name));
+        Ok(versions.filter_map(log::version_from_name).any(|version| version >= least))
     }
 
-    fn end_if(&self, is_superseded: bool) -> Result<(), StoreError> {
+    fn fail_if_superseded(&self, is_superseded: bool) -> Result<(), StoreError> {
         if is_superseded {
             self.superseded.cancel();
         }
         match self.superseded.is_cancelled() {
-            true => Err(self.why_superseded()),
+            true => Err(self.superseded_error()),
             false => Ok(()),
         }
     }
 
     /// Brings the bucket up to date. An object that is missing locally is deleted only if another
     /// file supersedes it, so losing the disk deletes nothing.
-    pub fn follow(&self, shared: &LakeState) -> Result<(), StoreError> {
-        let mut changing = self.changing.lock();
+    pub fn sync_bucket(&self, shared: &LakeState) -> Result<(), StoreError> {
+        let mut changing = self.mutable_files.lock();
         self.check_is_newest()?;
-        let newer = SupersedingFiles::of(&self.upload(&mut changing)?);
+        let newer = SupersedingFiles::from_names(&self.upload_metadata(&mut changing)?);
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut gone: Vec<String> = self.there.lock().iter().cloned().collect();
+        let mut gone: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
         gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
         let committed = shared.position().frontier.size();
-        let mut visible: BTreeSet<String> = self.added.lock().iter().cloned().collect();
-        visible.extend(shared.files().iter().map(name_of));
-        gone.retain(|name| match layout::records(name) {
+        let mut visible: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
+        visible.extend(shared.files().iter().map(object_name));
+        gone.retain(|name| match layout::data_file_range(name) {
             Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
-            None => newer.stands_for(name),
+            None => newer.supersedes(name),
         });
         // A snapshot must not outlive the commits after it: the verifier would miss them.
-        gone.sort_by_key(|name| layout::inside(SNAPSHOTS, name).is_none());
+        gone.sort_by_key(|name| layout::file_name_in(SNAPSHOTS, name).is_none());
         for name in gone {
             self.bucket.delete(&name)?;
-            self.there.lock().remove(&name);
+            self.remote_objects.lock().remove(&name);
         }
         Ok(())
     }
 
     /// Syncs the bucket periodically until `stop` is cancelled.
-    pub async fn keep_up(self: Arc<Self>, shared: Arc<LakeState>, stop: CancellationToken) {
+    pub async fn sync_periodically(
+        self: Arc<Self>,
+        shared: Arc<LakeState>,
+        stop: CancellationToken,
+    ) {
         while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
             let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
             if let Ok(Err(error)) =
-                tokio::task::spawn_blocking(move || mirror.follow(&shared)).await
+                tokio::task::spawn_blocking(move || mirror.sync_bucket(&shared)).await
             {
                 tracing::warn!(%error, "could not clean up the bucket; all records are stored; will retry");
             }
@@ -331,12 +343,12 @@ impl BucketMirror {
 
     /// Waits until another lake has written what this one was about to write. This lake then writes
     /// nothing more.
-    pub async fn superseded(&self) -> StoreError {
+    pub async fn wait_superseded(&self) -> StoreError {
         self.superseded.cancelled().await;
-        self.why_superseded()
+        self.superseded_error()
     }
 
-    fn why_superseded(&self) -> StoreError {
+    fn superseded_error(&self) -> StoreError {
         StoreError::Superseded(self.bucket.address.clone())
     }
 }
@@ -345,6 +357,6 @@ fn commit_name(version: u64) -> String {
     format!("{LOG}/{}", log::commit_name(version))
 }
 
-fn name_of(file: &DataFile) -> String {
+fn object_name(file: &DataFile) -> String {
     format!("{RECORDS}/{}", file.path)
 }

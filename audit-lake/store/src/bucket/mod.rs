@@ -17,7 +17,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use claim::claim;
-use diagnostics::{NO_BUCKET, check_endpoint, explain};
+use diagnostics::{NO_BUCKET, check_endpoint, explain_error};
 pub use fetch::fetch;
 pub(crate) use layout::DIRECTORIES;
 pub use mirror::BucketMirror;
@@ -51,7 +51,7 @@ pub struct Bucket {
     address: String,
     store: Arc<dyn ObjectStore>,
     /// A dedicated runtime for requests, so that any other thread can block on them.
-    thread: Option<Runtime>,
+    runtime: Option<Runtime>,
 }
 
 impl fmt::Debug for Bucket {
@@ -62,7 +62,7 @@ impl fmt::Debug for Bucket {
 
 impl Drop for Bucket {
     fn drop(&mut self) {
-        if let Some(thread) = self.thread.take() {
+        if let Some(thread) = self.runtime.take() {
             thread.shutdown_background();
         }
     }
@@ -71,7 +71,7 @@ impl Drop for Bucket {
 impl Bucket {
     /// Opens `s3://NAME` or `s3://NAME/PREFIX`. The region, endpoint and credentials come from the
     /// `AWS_*` variables or the machine's role.
-    pub fn at(address: &str) -> Result<Self, StoreError> {
+    pub fn open(address: &str) -> Result<Self, StoreError> {
         let wrong = |reason: String| StoreError::BucketSetup { address: address.into(), reason };
         let rest = address.strip_prefix(SCHEME).unwrap_or_default();
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -94,25 +94,25 @@ impl Bucket {
             .with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() })
             .build()
             .map_err(|error| wrong(error.to_string()))?;
-        Self::of(address, Arc::new(PrefixStore::new(store, prefix)))
+        Self::from_store(address, Arc::new(PrefixStore::new(store, prefix)))
     }
 
     /// Wraps any object store that supports conditional writes. `address` names it in messages.
-    pub fn of(address: &str, store: Arc<dyn ObjectStore>) -> Result<Self, StoreError> {
+    pub fn from_store(address: &str, store: Arc<dyn ObjectStore>) -> Result<Self, StoreError> {
         let address = address.trim_end_matches('/').to_owned();
         let mut thread = Builder::new_multi_thread();
         match thread.worker_threads(1).thread_name("writ-bucket").enable_all().build() {
-            Ok(thread) => Ok(Self { address, store, thread: Some(thread) }),
+            Ok(thread) => Ok(Self { address, store, runtime: Some(thread) }),
             Err(error) => Err(StoreError::BucketSetup { address, reason: error.to_string() }),
         }
     }
 
-    fn refused(&self, reason: impl Into<String>) -> StoreError {
+    fn setup_error(&self, reason: impl Into<String>) -> StoreError {
         StoreError::BucketSetup { address: self.address.clone(), reason: reason.into() }
     }
 
     /// Runs a request for the object `name`, and blocks until it completes.
-    fn ask<T, F>(
+    fn run_request<T, F>(
         &self,
         name: &str,
         request: impl FnOnce(Arc<dyn ObjectStore>, Path) -> F,
@@ -123,11 +123,11 @@ impl Bucket {
     {
         let failed = |error: &dyn std::error::Error| StoreError::Bucket {
             object: format!("{}/{name}", self.address),
-            reason: explain(error),
+            reason: explain_error(error),
         };
         let request = request(Arc::clone(&self.store), Path::parse(name).map_err(|e| failed(&e))?);
         let (answer, answered) = mpsc::channel();
-        if let Some(thread) = &self.thread {
+        if let Some(thread) = &self.runtime {
             // The one who waits stays until it has the answer.
             thread.spawn(async move { drop(answer.send(request.await)) });
         } else {
@@ -145,7 +145,7 @@ impl Bucket {
         let list = async |store: Arc<dyn ObjectStore>, path: Path| {
             store.list_with_delimiter(Some(&path)).await
         };
-        let objects = self.ask(directory, list)?.objects;
+        let objects = self.run_request(directory, list)?.objects;
         let named = objects.iter().filter_map(|object| object.location.filename());
         let mut names: Vec<String> = named.map(|name| format!("{directory}/{name}")).collect();
         names.sort();
@@ -154,7 +154,7 @@ impl Bucket {
 
     /// Downloads an object. Returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<SignedObject>, StoreError> {
-        self.ask(name, async |store, path| match store.get(&path).await {
+        self.run_request(name, async |store, path| match store.get(&path).await {
             Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
                 let source = "it is larger than anything that a lake writes".into();
                 Err(Error::Generic { store: "lake", source })
@@ -176,7 +176,7 @@ impl Bucket {
         let SignedObject { bytes, signature } = object.clone();
         let attributes = [(SIGNATURE, signature)].into_iter().collect();
         let options = PutOptions { mode, attributes, ..PutOptions::default() };
-        self.ask(name, async |store, path| {
+        self.run_request(name, async |store, path| {
             match store.put_opts(&path, bytes.into(), options).await {
                 Ok(_) => Ok(true),
                 Err(Error::AlreadyExists { .. }) => Ok(false),
@@ -199,7 +199,7 @@ impl Bucket {
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.ask(name, async |store, path| match store.delete(&path).await {
+        self.run_request(name, async |store, path| match store.delete(&path).await {
             Err(Error::NotFound { .. }) => Ok(()),
             deleted => deleted,
         })
@@ -211,14 +211,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_names_a_bucket_and_no_password() {
+    fn invalid_bucket_address_is_rejected_without_echoing_its_password() {
         for wrong in ["", "audit", "s3://", "s3:///lake", "gs://audit", "s3://key:secret/x@audit"] {
-            let error = Bucket::at(wrong).expect_err(wrong).to_string();
+            let error = Bucket::open(wrong).expect_err(wrong).to_string();
             assert!(
                 error.contains("write it as s3://NAME") && !error.contains("secret"),
                 "{error}"
             );
         }
-        Bucket::at("s3://audit/a/../b").expect_err("it leads out of the prefix");
+        Bucket::open("s3://audit/a/../b").expect_err("it leads out of the prefix");
     }
 }

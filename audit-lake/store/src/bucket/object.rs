@@ -18,19 +18,19 @@ pub(super) struct SignedObject {
     pub(super) signature: String,
 }
 
-fn message(name: &str, bytes: &[u8]) -> Vec<u8> {
+fn bytes_to_sign(name: &str, bytes: &[u8]) -> Vec<u8> {
     [CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
 }
 
 impl SignedObject {
     /// Signs an object. The result is deterministic.
-    pub(super) fn signed(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
-        Self { signature: hex::encode(key.sign(&message(name, &bytes))), bytes }
+    pub(super) fn sign(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
+        Self { signature: hex::encode(key.sign(&bytes_to_sign(name, &bytes))), bytes }
     }
 
     /// Returns true if `key` signed this object under `name`.
-    pub(super) fn is_by(&self, name: &str, key: PublicKey) -> bool {
+    pub(super) fn is_signed_by(&self, name: &str, key: PublicKey) -> bool {
         let signature = hex::decode(&self.signature).unwrap_or_default();
-        key.verifies(&message(name, &self.bytes), &signature)
+        key.verifies(&bytes_to_sign(name, &self.bytes), &signature)
     }
 }

@@ -48,14 +48,14 @@ struct BundleLine {
     previous: Option<String>,
 }
 
-fn digest(text: &str) -> Option<[u8; 32]> {
+fn parse_hex_digest(text: &str) -> Option<[u8; 32]> {
     hex::decode(text).ok()?.try_into().ok()
 }
 
 impl BundleLine {
     /// Encodes `this` as a delta from `before`. Returns `None` if it does not follow `before`, and
     /// so must start a new bundle.
-    fn of(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
+    fn encode_delta(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
         let follows = |before: &Checkpoint| {
             let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
@@ -73,7 +73,7 @@ impl BundleLine {
             tree_size: *tree_size,
             root: root.to_string(),
             at_us: at.0,
-            heads: heads.iter().filter(is_new).map(SourceHeadJson::of).collect(),
+            heads: heads.iter().filter(is_new).map(SourceHeadJson::from_head).collect(),
             key: this.key.to_string(),
             signature: hex::encode(&this.signature),
             lake: before.is_none().then(|| lake.clone()),
@@ -81,10 +81,10 @@ impl BundleLine {
         })
     }
 
-    fn read(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+    fn into_checkpoint(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
         let mut heads = before.map(|before| before.heads.clone()).unwrap_or_default();
         for head in self.heads {
-            let head = head.read()?;
+            let head = head.into_head()?;
             match heads.binary_search_by(|known| known.source.cmp(&head.source)) {
                 Ok(at) => *heads.get_mut(at)? = head,
                 Err(at) => heads.insert(at, head),
@@ -92,14 +92,14 @@ impl BundleLine {
         }
         let previous = match (before, self.previous) {
             (Some(before), _) => Some(before.hash()),
-            (None, Some(hash)) => Some(CheckpointHash(digest(&hash)?)),
+            (None, Some(hash)) => Some(CheckpointHash(parse_hex_digest(&hash)?)),
             (None, None) => None,
         };
         let checkpoint = Checkpoint {
             lake: before.map(|before| before.lake.clone()).or(self.lake)?,
             number: self.number,
             tree_size: self.tree_size,
-            root: MerkleHash(digest(&self.root)?),
+            root: MerkleHash(parse_hex_digest(&self.root)?),
             heads,
             at: Timestamp(self.at_us),
             previous,
@@ -111,15 +111,15 @@ impl BundleLine {
 
 /// Parses the line that follows `before`. Accepts only the exact serialization that the lake
 /// writes.
-fn parse(line: &str, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
-    let signed = serde_json::from_str::<BundleLine>(line).ok()?.read(before)?;
-    let again = serde_json::to_string(&BundleLine::of(before, &signed)?).ok()?;
+fn parse_line(line: &str, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+    let signed = serde_json::from_str::<BundleLine>(line).ok()?.into_checkpoint(before)?;
+    let again = serde_json::to_string(&BundleLine::encode_delta(before, &signed)?).ok()?;
     (again == line).then_some(signed)
 }
 
 /// Returns the range of checkpoint numbers that a file name denotes.
-pub(crate) fn numbers(name: &str) -> Option<RangeInclusive<u64>> {
-    if let Some(number) = log::version_of(name) {
+pub(crate) fn range_from_name(name: &str) -> Option<RangeInclusive<u64>> {
+    if let Some(number) = log::version_from_name(name) {
         return Some(number..=number);
     }
     let (first, last) = name.strip_suffix(".jsonl")?.split_once('-')?;
@@ -140,7 +140,7 @@ struct CheckpointFileRange {
 
 impl CheckpointFileRange {
     /// Returns true if `other` is a different file that covers all checkpoints of this one.
-    fn is_inside(&self, other: &Self) -> bool {
+    fn is_covered_by(&self, other: &Self) -> bool {
         let (from, to) = (
             other.numbers.contains(self.numbers.start()),
             other.numbers.contains(self.numbers.end()),
@@ -154,14 +154,14 @@ impl CheckpointFileRange {
 }
 
 /// Lists a lake's checkpoint files, sorted by number.
-fn parts(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreError> {
+fn list_checkpoint_files(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreError> {
     let directory = lake.join(DIRECTORY);
-    let names = match log::names(&directory) {
+    let names = match log::sorted_file_names(&directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(file_error(&directory))?,
     };
     let part = |name: &String| {
-        Some(CheckpointFileRange { path: directory.join(name), numbers: numbers(name)? })
+        Some(CheckpointFileRange { path: directory.join(name), numbers: range_from_name(name)? })
     };
     let mut parts: Vec<CheckpointFileRange> = names.iter().filter_map(part).collect();
     // After a crash, a file may overlap a larger bundle. The larger one sorts first.
@@ -174,14 +174,14 @@ pub(crate) struct CheckpointFileIter {
     path: PathBuf,
     lines: Option<Lines<BufReader<File>>>,
     single: bool,
-    before: Option<SignedCheckpoint>,
+    previous: Option<SignedCheckpoint>,
 }
 
 /// Opens a checkpoint file or bundle for iteration.
-pub(crate) fn read(path: &Path) -> io::Result<CheckpointFileIter> {
+pub(crate) fn read_file(path: &Path) -> io::Result<CheckpointFileIter> {
     let lines = Some(BufReader::new(File::open(path)?).lines());
     let single = path.extension().is_some_and(|extension| extension == "json");
-    Ok(CheckpointFileIter { path: path.to_owned(), lines, single, before: None })
+    Ok(CheckpointFileIter { path: path.to_owned(), lines, single, previous: None })
 }
 
 impl Iterator for CheckpointFileIter {
@@ -193,9 +193,9 @@ impl Iterator for CheckpointFileIter {
             return Some(checkpoints::read(&self.path));
         }
         let line = self.lines.as_mut()?.next()?;
-        let before = self.before.take().map(|before| before.content);
-        let signed = line.ok().and_then(|line| parse(&line, before.as_ref()));
-        self.before.clone_from(&signed);
+        let before = self.previous.take().map(|before| before.content);
+        let signed = line.ok().and_then(|line| parse_line(&line, before.as_ref()));
+        self.previous.clone_from(&signed);
         if signed.is_none() {
             self.lines = None;
         }
@@ -215,29 +215,34 @@ pub struct CheckpointIter {
     lake: PathBuf,
     /// The next number; smaller ones were returned.
     next: u64,
-    parts: VecDeque<CheckpointFileRange>,
-    reading: Option<CheckpointFileIter>,
+    files: VecDeque<CheckpointFileRange>,
+    current_file: Option<CheckpointFileIter>,
 }
 
 /// Returns an iterator over all checkpoints of the lake in `lake`.
-pub fn all(lake: &Path) -> Result<CheckpointIter, StoreError> {
-    Ok(CheckpointIter { lake: lake.to_owned(), next: 0, parts: parts(lake)?.into(), reading: None })
+pub fn read_all(lake: &Path) -> Result<CheckpointIter, StoreError> {
+    Ok(CheckpointIter {
+        lake: lake.to_owned(),
+        next: 0,
+        files: list_checkpoint_files(lake)?.into(),
+        current_file: None,
+    })
 }
 
 impl CheckpointIter {
     fn open_next(&mut self) -> Result<bool, StoreError> {
-        while let Some(part) = self.parts.pop_front() {
+        while let Some(part) = self.files.pop_front() {
             if *part.numbers.end() < self.next {
                 continue;
             }
-            match read(&part.path) {
+            match read_file(&part.path) {
                 Ok(reading) => {
-                    self.reading = Some(reading);
+                    self.current_file = Some(reading);
                     return Ok(true);
                 }
                 // The file was bundled after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    self.parts = parts(&self.lake)?.into();
+                    self.files = list_checkpoint_files(&self.lake)?.into();
                 }
                 Err(error) => return Err(file_error(&part.path)(error)),
             }
@@ -251,7 +256,7 @@ impl Iterator for CheckpointIter {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.reading.as_mut().and_then(Iterator::next) {
+            match self.current_file.as_mut().and_then(Iterator::next) {
                 Some(Ok(signed)) if signed.content.number < self.next => {}
                 Some(Ok(signed)) => {
                     self.next = signed.content.number.saturating_add(1);
@@ -269,36 +274,38 @@ impl Iterator for CheckpointIter {
 }
 
 /// Returns the checkpoints that seal at least `records` records, oldest first.
-pub(crate) fn sealing(
+pub(crate) fn covering_checkpoints(
     lake: &Path,
     records: u64,
 ) -> Result<impl Iterator<Item = Result<SignedCheckpoint, StoreError>>, StoreError> {
     let seals_fewer = move |signed: &Result<SignedCheckpoint, StoreError>| {
         signed.as_ref().is_ok_and(|signed| signed.content.tree_size < records)
     };
-    let mut parts = parts(lake)?;
+    let mut parts = list_checkpoint_files(lake)?;
     let begins_before = |part: &CheckpointFileRange| {
-        let first = read(&part.path).ok().and_then(|mut reading| reading.next());
+        let first = read_file(&part.path).ok().and_then(|mut reading| reading.next());
         first.is_some_and(|first| seals_fewer(&first))
     };
     let last = parts.partition_point(begins_before);
     let parts = parts.split_off(last.saturating_sub(1)).into();
-    let all = CheckpointIter { lake: lake.to_owned(), next: 0, parts, reading: None };
+    let all = CheckpointIter { lake: lake.to_owned(), next: 0, files: parts, current_file: None };
     Ok(all.skip_while(seals_fewer))
 }
 
 /// Returns a lake's latest checkpoint.
-pub fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
-    let Some(part) = parts(lake)?.into_iter().max_by_key(|part| *part.numbers.end()) else {
+pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
+    let Some(part) =
+        list_checkpoint_files(lake)?.into_iter().max_by_key(|part| *part.numbers.end())
+    else {
         return Ok(None);
     };
-    read(&part.path).map_err(file_error(&part.path))?.last().transpose()
+    read_file(&part.path).map_err(file_error(&part.path))?.last().transpose()
 }
 
 /// Moves older checkpoints into bundles, once there are enough of them.
-pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
+pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
-        parts(lake)?.into_iter().partition(CheckpointFileRange::is_single);
+        list_checkpoint_files(lake)?.into_iter().partition(CheckpointFileRange::is_single);
     if singles.len() < SINGLES_KEPT + SINGLES_BUNDLED {
         return Ok(());
     }
@@ -309,19 +316,19 @@ pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
         std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len())
     };
     if let Some(newest) = newest.filter(|newest| size(newest) < BUNDLE_BYTES_MAX) {
-        for signed in read(&newest.path).map_err(file_error(&newest.path))? {
-            packing.put(&signed?)?;
+        for signed in read_file(&newest.path).map_err(file_error(&newest.path))? {
+            packing.append_checkpoint(&signed?)?;
         }
         old.push(newest.clone());
     }
     let bundled = newest.map_or(0, |newest| *newest.numbers.end());
     for single in old.iter().filter(|part| part.is_single() && *part.numbers.start() > bundled) {
-        packing.put(&checkpoints::read(&single.path)?)?;
+        packing.append_checkpoint(&checkpoints::read(&single.path)?)?;
     }
-    packing.close()?;
+    packing.finish_bundle()?;
     // A crash may have left a bundle that a larger one supersedes.
     let is_inside =
-        |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_inside(newest));
+        |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_covered_by(newest));
     old.extend(bundles.iter().filter(is_inside).cloned());
     // Their checkpoints are now durable in the new bundles.
     for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
@@ -350,17 +357,18 @@ impl BundleWriter {
         Self { directory, open: None, written: Vec::new() }
     }
 
-    fn put(&mut self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
+    fn append_checkpoint(&mut self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
         let open = self.open.as_ref().filter(|open| open.bytes < BUNDLE_BYTES_MAX);
-        let line = match open.and_then(|open| BundleLine::of(open.last.as_ref(), signed)) {
+        let line = match open.and_then(|open| BundleLine::encode_delta(open.last.as_ref(), signed))
+        {
             Some(line) => Some(line),
             None => {
-                self.close()?;
+                self.finish_bundle()?;
                 let file = PendingFile::create(&self.directory, FileAccess::Shared)
                     .map_err(file_error(&self.directory))?;
                 let (file, first) = (BufWriter::new(file), signed.content.number);
                 self.open = Some(OpenBundle { file, bytes: 0, first, last: None });
-                BundleLine::of(None, signed)
+                BundleLine::encode_delta(None, signed)
             }
         };
         let text = serde_json::to_string(&line).unwrap_or_default() + "\n";
@@ -373,7 +381,7 @@ impl BundleWriter {
     }
 
     /// Finishes the open bundle and makes it durable.
-    fn close(&mut self) -> Result<(), StoreError> {
+    fn finish_bundle(&mut self) -> Result<(), StoreError> {
         let Some(OpenBundle { file, first, last, .. }) = self.open.take() else { return Ok(()) };
         let last = last.map_or(first, |last| last.number);
         let path = self.directory.join(file_name(first, last));
@@ -394,7 +402,7 @@ mod tests {
     use super::*;
 
     /// Checkpoints of two sources, of which one has something new each time.
-    fn signed(count: u64) -> Vec<SignedCheckpoint> {
+    fn sample_checkpoints(count: u64) -> Vec<SignedCheckpoint> {
         let key = SigningKey::from_seed(&[5; 32]).expect("a seed");
         let (mut frontier, mut previous) = (MerkleFrontier::default(), None);
         let head = |source: &str, seq| SourceHead {
@@ -423,27 +431,27 @@ mod tests {
         (1..=count).map(one).collect()
     }
 
-    fn files(lake: &Path) -> Vec<String> {
-        log::names(&lake.join(DIRECTORY)).expect("names")
+    fn file_names(lake: &Path) -> Vec<String> {
+        log::sorted_file_names(&lake.join(DIRECTORY)).expect("names")
     }
 
     #[test]
-    fn what_is_bundled_is_signed_as_before() {
+    fn bundled_checkpoints_round_trip_and_edits_fail_verification() {
         let lake = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
-        let signed = signed(700);
-        let there = || all(lake.path()).expect("listed").collect::<Result<Vec<_>, _>>();
+        let signed = sample_checkpoints(700);
+        let there = || read_all(lake.path()).expect("listed").collect::<Result<Vec<_>, _>>();
         for (at, checkpoint) in signed.iter().enumerate() {
             checkpoints::write(lake.path(), checkpoint).expect("written");
             if at % 100 == 99 {
-                pack(lake.path()).expect("packed");
-                assert!(files(lake.path()).len() <= 251, "{}", files(lake.path()).len());
+                bundle_old_checkpoints(lake.path()).expect("packed");
+                assert!(file_names(lake.path()).len() <= 251, "{}", file_names(lake.path()).len());
                 assert_eq!(there().expect("read"), signed[..=at]);
-                assert_eq!(last(lake.path()).expect("read").as_ref(), Some(checkpoint));
+                assert_eq!(read_latest(lake.path()).expect("read").as_ref(), Some(checkpoint));
             }
         }
         let bundles: Vec<_> =
-            files(lake.path()).into_iter().filter(|name| name.ends_with("jsonl")).collect();
+            file_names(lake.path()).into_iter().filter(|name| name.ends_with("jsonl")).collect();
         assert_eq!(bundles, [file_name(1, 650)]);
 
         let path = lake.path().join(DIRECTORY).join(&bundles[0]);
@@ -456,7 +464,7 @@ mod tests {
             let holds = |signed: Result<SignedCheckpoint, StoreError>| {
                 signed.is_ok_and(|signed| signed.verify(&[public]).is_ok())
             };
-            let read = read(&path).expect("opened").map(holds);
+            let read = read_file(&path).expect("opened").map(holds);
             assert_eq!(read.take_while(|holds| *holds).count(), 299, "{to}");
         }
     }

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_made_once_and_kept_private() {
+    fn key_is_created_once_and_must_have_mode_0600() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("checkpoint.key");
         let made = load_or_create(&path).expect("made").public();

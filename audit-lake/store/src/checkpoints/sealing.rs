@@ -18,13 +18,13 @@ pub struct CheckpointWriter {
     pub(crate) key: Arc<SigningKey>,
     mirror: Option<Arc<BucketMirror>>,
     /// A checkpoint whose write failed. It may exist anyway, so its number is never reused.
-    doubt: Option<SignedCheckpoint>,
+    in_doubt: Option<SignedCheckpoint>,
 }
 
 impl CheckpointWriter {
     /// Creates a writer that signs the checkpoints of `lake` with `key`, with an optional mirror.
     pub fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
-        Self { lake, key, mirror, doubt: None }
+        Self { lake, key, mirror, in_doubt: None }
     }
 
     /// Seals the records up to `committed`, the last of which was received at `at`. They must
@@ -35,7 +35,7 @@ impl CheckpointWriter {
         committed: &LakePosition,
         at: Timestamp,
     ) -> Result<(), StoreError> {
-        self.write(shared)?;
+        self.write_pending(shared)?;
         let (last, size) = (shared.checkpoint(), committed.frontier.size());
         let last = last.as_ref();
         if last.map_or(0, |last| last.tree_size) == size {
@@ -50,16 +50,16 @@ impl CheckpointWriter {
             at,
             previous: last.map(Checkpoint::hash),
         };
-        self.doubt = Some(checkpoint.sign(&self.key));
-        self.write(shared)
+        self.in_doubt = Some(checkpoint.sign(&self.key));
+        self.write_pending(shared)
     }
 
-    fn write(&mut self, shared: &LakeState) -> Result<(), StoreError> {
-        let Some(signed) = &self.doubt else { return Ok(()) };
-        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.seal(signed))?;
+    fn write_pending(&mut self, shared: &LakeState) -> Result<(), StoreError> {
+        let Some(signed) = &self.in_doubt else { return Ok(()) };
+        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.upload_checkpoint(signed))?;
         checkpoints::write(&shared.directory, signed)?;
-        shared.checkpointed(signed.content.clone());
-        self.doubt = None;
+        shared.set_checkpoint(signed.content.clone());
+        self.in_doubt = None;
         Ok(())
     }
 }

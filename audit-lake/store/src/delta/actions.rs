@@ -19,13 +19,13 @@ pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
 const LONG_TAG: &str = "writ.long_bytes";
 
 /// Returns the add action that makes a file visible.
-pub(crate) fn add(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
+pub(crate) fn add_action(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
     let CommittedFile { file, sha256 } = listed;
     let mut tags = json!({ SHA256_TAG: sha256 });
     if let Some(bytes) = file.record_bytes {
         tags[RECORD_BYTES_TAG] = bytes.to_string().into();
     }
-    if !file.long.is_none() {
+    if !file.long.is_empty() {
         tags[LONG_TAG] = file.long.to_string().into();
     }
     json!({ "add": {
@@ -40,7 +40,7 @@ pub(crate) fn add(listed: &CommittedFile, millis: i64, data_change: bool) -> Val
 }
 
 /// Returns the remove action for a file. `data_change` is true if its records leave the table too.
-pub(crate) fn remove(file: &DataFile, millis: i64, data_change: bool) -> Value {
+pub(crate) fn remove_action(file: &DataFile, millis: i64, data_change: bool) -> Value {
     json!({ "remove": {
         "path": file.path,
         "deletionTimestamp": millis,
@@ -52,13 +52,13 @@ pub(crate) fn remove(file: &DataFile, millis: i64, data_change: bool) -> Value {
 }
 
 /// Returns the protocol action, which requires only the basic Delta reader and writer features.
-pub(crate) fn protocol() -> Value {
+pub(crate) fn protocol_action() -> Value {
     json!({ "minReaderVersion": 1, "minWriterVersion": 2 })
 }
 
 /// Returns the Delta schema for a column version.
-fn schema(version: u32) -> Result<Value, ArrowError> {
-    struct_type(columns::schema_of(version).fields())
+fn delta_schema(version: u32) -> Result<Value, ArrowError> {
+    struct_type(columns::schema_for_version(version).fields())
 }
 
 fn struct_type(fields: &Fields) -> Result<Value, ArrowError> {
@@ -104,7 +104,7 @@ pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowErr
     }))?;
     Ok([
         json!({ "commitInfo": { "timestamp": millis, "operation": "CREATE TABLE" } }),
-        json!({ "protocol": protocol() }),
+        json!({ "protocol": protocol_action() }),
         json!({ "metaData": metadata }),
     ])
 }
@@ -112,17 +112,17 @@ pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowErr
 /// Returns the table metadata with the current schema.
 pub(crate) fn with_new_columns(metadata: &Value) -> Result<Value, ArrowError> {
     let mut metadata = metadata.clone();
-    metadata["schemaString"] = schema(columns::VERSION)?.to_string().into();
+    metadata["schemaString"] = delta_schema(columns::VERSION)?.to_string().into();
     Ok(metadata)
 }
 
 /// Reads the actions of a commit's file.
-pub(crate) fn read(bytes: &[u8]) -> Result<Vec<Value>, String> {
+pub(crate) fn parse_commit(bytes: &[u8]) -> Result<Vec<Value>, String> {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     let action = |line: &str| {
         let action: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
         // Reject duplicate keys: some readers take the first, others the last.
-        if letters(line) != letters(&action.to_string()) {
+        if byte_histogram(line) != byte_histogram(&action.to_string()) {
             return Err(
                 "it has a duplicate field, or is not serialized as the lake writes it".to_owned()
             );
@@ -133,7 +133,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Vec<Value>, String> {
 }
 
 /// Counts each byte value, ignoring white space. The result does not depend on the order of fields.
-fn letters(text: &str) -> [usize; 256] {
+fn byte_histogram(text: &str) -> [usize; 256] {
     let mut counts = [0; 256];
     for byte in text.bytes().filter(|byte| !byte.is_ascii_whitespace()) {
         if let Some(count) = counts.get_mut(usize::from(byte)) {
@@ -145,7 +145,7 @@ fn letters(text: &str) -> [usize; 256] {
 
 /// Checks that an action equals the one the lake would write (L2). Readers trust every field,
 /// including statistics and partition values.
-pub(crate) fn as_written(found: &Value, written: &Value) -> Result<(), String> {
+pub(crate) fn check_matches_expected(found: &Value, written: &Value) -> Result<(), String> {
     if found == written {
         return Ok(());
     }
@@ -157,18 +157,18 @@ pub(crate) fn as_written(found: &Value, written: &Value) -> Result<(), String> {
 }
 
 /// Returns an action's timestamp, the only field that a verifier cannot recompute.
-pub(crate) fn moment(action: &Value, field: &str) -> i64 {
+pub(crate) fn action_timestamp(action: &Value, field: &str) -> i64 {
     action.get(field).and_then(Value::as_i64).unwrap_or_default()
 }
 
 /// Returns the action of this kind, if there is exactly one.
-fn one<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
+fn single_action<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
     let mut found = actions.iter().filter_map(|action| action.get(kind));
     found.next().filter(|_| found.next().is_none())
 }
 
 /// Fails if any action is of a kind that is not in `known`.
-pub(crate) fn only(actions: &[Value], known: &[&str]) -> Result<(), String> {
+pub(crate) fn check_action_kinds(actions: &[Value], known: &[&str]) -> Result<(), String> {
     let kinds = actions.iter().filter_map(Value::as_object).flat_map(|action| action.keys());
     match kinds.into_iter().find(|kind| !known.contains(&kind.as_str())) {
         Some(foreign) => Err(format!("the lake never writes a `{foreign}` action there")),
@@ -177,30 +177,31 @@ pub(crate) fn only(actions: &[Value], known: &[&str]) -> Result<(), String> {
 }
 
 /// Returns the table metadata in the first commit.
-pub(crate) fn table_of(actions: &[Value]) -> Result<&Value, String> {
-    only(actions, &["protocol", "metaData", "commitInfo"])?;
-    let (Some(protocol), Some(metadata)) = (one(actions, "protocol"), one(actions, "metaData"))
+pub(crate) fn initial_metadata(actions: &[Value]) -> Result<&Value, String> {
+    check_action_kinds(actions, &["protocol", "metaData", "commitInfo"])?;
+    let (Some(protocol), Some(metadata)) =
+        (single_action(actions, "protocol"), single_action(actions, "metaData"))
     else {
         return Err("it must have exactly one protocol and one metaData action".to_owned());
     };
-    as_written(protocol, &self::protocol())?;
+    check_matches_expected(protocol, &self::protocol_action())?;
     Ok(metadata)
 }
 
 /// Returns the table metadata in a later commit, if any. Such a commit must change nothing else.
-pub(crate) fn changed_table(actions: &[Value]) -> Result<Option<&Value>, String> {
+pub(crate) fn changed_metadata(actions: &[Value]) -> Result<Option<&Value>, String> {
     if !actions.iter().any(|action| action.get("metaData").is_some()) {
         return Ok(None);
     }
-    only(actions, &["metaData", "commitInfo"])?;
-    one(actions, "metaData")
+    check_action_kinds(actions, &["metaData", "commitInfo"])?;
+    single_action(actions, "metaData")
         .map(Some)
         .ok_or_else(|| "it has more than one metaData action".to_owned())
 }
 
 /// Returns the column version of the table metadata. Fails if the table has partitions,
 /// configuration or format options.
-pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
+pub(crate) fn schema_version(metadata: &Value) -> Result<u32, String> {
     let of = |field: &str| metadata.get(field).cloned().unwrap_or_default();
     let plain = json!({
         "partitionColumns": [], "configuration": {}, "format": { "provider": "parquet", "options": {} },
@@ -209,10 +210,10 @@ pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
         "partitionColumns": of("partitionColumns"), "configuration": of("configuration"),
         "format": of("format"),
     });
-    as_written(&found, &plain)?;
+    check_matches_expected(&found, &plain)?;
     let found: Value = serde_json::from_str(of("schemaString").as_str().unwrap_or_default())
         .map_err(|error| format!("its schema: {error}"))?;
-    let is = |version: &u32| schema(*version).is_ok_and(|known| known == found);
+    let is = |version: &u32| delta_schema(*version).is_ok_and(|known| known == found);
     let version = (1..=columns::VERSION).find(is);
     version.ok_or_else(|| "its schema is not the lake's".to_owned())
 }
@@ -235,7 +236,7 @@ pub(crate) fn check_sequences(position: &LakePosition, actions: &[Value]) -> Res
 }
 
 /// Returns the file that an add action makes visible. `schema` is its column version.
-pub(crate) fn data_file(add: &Value, schema: u32) -> Result<CommittedFile, String> {
+pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
     let (first, count) =
         parse_name(path).ok_or_else(|| format!("`{path}` is not a valid data file name"))?;

@@ -24,19 +24,19 @@ const ENDING: &str = ".checkpoint.parquet";
 /// The file that points to the newest checkpoint.
 pub(crate) const NEWEST: &str = "_last_checkpoint";
 
-fn path(table: &Path, version: u64) -> PathBuf {
+fn checkpoint_path(table: &Path, version: u64) -> PathBuf {
     table.join(log::DIRECTORY).join(format!("{version:020}{ENDING}"))
 }
 
 /// Returns the commit version in a checkpoint's file name.
-pub(crate) fn version_of(name: &str) -> Option<u64> {
+pub(crate) fn version_from_name(name: &str) -> Option<u64> {
     name.strip_suffix(ENDING)?.parse().ok()
 }
 
 /// Returns true if `name` is that of a checkpoint or of `_last_checkpoint`. Does not check the
 /// contents.
-pub(crate) fn is_one(name: &str) -> bool {
-    name == NEWEST || version_of(name).is_some()
+pub(crate) fn is_checkpoint_file(name: &str) -> bool {
+    name == NEWEST || version_from_name(name).is_some()
 }
 
 /// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
@@ -74,24 +74,26 @@ fn schema() -> Schema {
 /// It has no tombstones. `deltalake` would keep one for each removed file for a week, about a
 /// million in all. Only vacuum needs them, and the lake removes files itself.
 pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), StoreError> {
-    let mut all =
-        vec![json!({ "protocol": actions::protocol() }), json!({ "metaData": log.metadata })];
+    let mut all = vec![
+        json!({ "protocol": actions::protocol_action() }),
+        json!({ "metaData": log.metadata }),
+    ];
     let heads = log.position.heads.iter();
     all.extend(
         heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
     );
-    all.extend(log.files.values().map(|listed| actions::add(listed, millis, false)));
+    all.extend(log.files.values().map(|listed| actions::add_action(listed, millis, false)));
     let schema = Arc::new(schema());
     let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
     let rows = all.chunks(ACTIONS_AT_ONCE).filter_map(|actions| {
         let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
         rows.map_err(StoreError::from).transpose()
     });
-    let (whole, directory) = (path(table, log.version), table.join(log::DIRECTORY));
+    let (whole, directory) = (checkpoint_path(table, log.version), table.join(log::DIRECTORY));
     let beside = directory.join("checkpoint.tmp");
     // An interruption may have left one.
     let _none = std::fs::remove_file(&beside);
-    data_files::write_parts(&beside, schema, all.len() as u64, rows)?;
+    data_files::write_batches(&beside, schema, all.len() as u64, rows)?;
     atomic_file::rename(&beside, &whole).map_err(file_error(&whole))?;
     let newest = json!({ "version": log.version, "size": all.len() }).to_string();
     atomic_file::write(&directory.join(NEWEST), newest.as_bytes(), FileAccess::Shared)
@@ -100,15 +102,18 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
 
 /// Returns true if a checkpoint exists for this commit.
 pub(crate) fn exists(table: &Path, version: u64) -> bool {
-    path(table, version).exists()
+    checkpoint_path(table, version).exists()
 }
 
 /// Removes the commits and checkpoints before `version`, whose checkpoint supersedes them.
 pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
     let directory = table.join(log::DIRECTORY);
     // Remove in order, so that a crash leaves no gap.
-    for name in log::names(&directory)? {
-        if log::version_of(&name).or_else(|| version_of(&name)).is_some_and(|old| old < version) {
+    for name in log::sorted_file_names(&directory)? {
+        if log::version_from_name(&name)
+            .or_else(|| version_from_name(&name))
+            .is_some_and(|old| old < version)
+        {
             std::fs::remove_file(directory.join(name))?;
         }
     }
@@ -117,16 +122,16 @@ pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
 
 /// Checks that the checkpoint of `log`'s last commit, if there is one, agrees with the commits. The
 /// error is the checkpoint's file name.
-pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
-    let path = path(table, log.version);
-    if !path.exists() || read(&path).is_some_and(|rows| agrees(&rows, log)) {
+pub(crate) fn check_against_log(table: &Path, log: &DeltaLog) -> Result<(), String> {
+    let path = checkpoint_path(table, log.version);
+    if !path.exists() || read_rows(&path).is_some_and(|rows| rows_match_log(&rows, log)) {
         return Ok(());
     }
     Err(format!("{:020}{ENDING}", log.version))
 }
 
 /// Returns the rows of the checkpoint at `path`, or `None` if it is unreadable.
-fn read(path: &Path) -> Option<Vec<Value>> {
+fn read_rows(path: &Path) -> Option<Vec<Value>> {
     let file = std::fs::File::open(path).ok()?;
     let rows = ParquetRecordBatchReaderBuilder::try_new(file).ok()?.build().ok()?;
     let mut json = arrow::json::LineDelimitedWriter::new(Vec::new());
@@ -139,7 +144,7 @@ fn read(path: &Path) -> Option<Vec<Value>> {
 }
 
 /// Returns true if every action in `rows` follows from `log`, and none is repeated or missing.
-fn agrees(rows: &[Value], log: &DeltaLog) -> bool {
+fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
     let visible: BTreeSet<&str> = log.files.values().map(|it| it.file.path.as_str()).collect();
     let mut seen = BTreeSet::new();
     for (kind, action) in rows.iter().filter_map(Value::as_object).flatten() {
@@ -150,7 +155,7 @@ fn agrees(rows: &[Value], log: &DeltaLog) -> bool {
                 let head = log.position.heads.get(text("appId"));
                 (head.is_some_and(|head| action["version"] == head.seq), text("appId"))
             }
-            "protocol" => (*action == actions::protocol(), ""),
+            "protocol" => (*action == actions::protocol_action(), ""),
             "metaData" => (has_same_fields(action, &log.metadata), ""),
             // Earlier versions wrote tombstones of replaced files.
             "remove"
@@ -171,10 +176,10 @@ fn agrees(rows: &[Value], log: &DeltaLog) -> bool {
 
 /// Returns true if `add` is the action that the lake writes for one of the visible files.
 fn is_visible_file(add: &Value, log: &DeltaLog) -> bool {
-    let listed = actions::data_file(add, log.schema).ok();
+    let listed = actions::parse_add_action(add, log.schema).ok();
     listed.and_then(|listed| log.files.get(&listed.file.first)).is_some_and(|known| {
-        let millis = actions::moment(add, "modificationTime");
-        has_same_fields(add, &actions::add(known, millis, add["dataChange"] == true)["add"])
+        let millis = actions::action_timestamp(add, "modificationTime");
+        has_same_fields(add, &actions::add_action(known, millis, add["dataChange"] == true)["add"])
     })
 }
 

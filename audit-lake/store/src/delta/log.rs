@@ -9,7 +9,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use writ_audit::retirement::SignedRetirement;
 
-use crate::delta::actions::{as_written, moment};
+use crate::delta::actions::{action_timestamp, check_matches_expected};
 use crate::delta::table::{DataFile, LakePosition};
 use crate::delta::{actions, delta_checkpoints, snapshots};
 use crate::erasure::SignedErasure;
@@ -62,22 +62,22 @@ pub struct DeltaLog {
     /// The last commit's version.
     pub version: u64,
     /// The SHA-256 of the last commit's file; `None`: there are no commits.
-    pub last: Option<String>,
+    pub last_commit_hash: Option<String>,
     /// The visible files, by their first record.
     pub files: BTreeMap<u64, CommittedFile>,
     /// Files that were replaced, and are no longer visible.
-    pub merged: Vec<String>,
+    pub replaced_files: Vec<String>,
     /// The lake's position after the last commit.
     pub position: LakePosition,
     /// The change in position at the end of each visible file, keyed by record count.
     pub steps: BTreeMap<u64, LakePosition>,
     /// The proof for the records that retention has deleted, if any.
-    pub retired: Option<SignedRetirement>,
+    pub retirement: Option<SignedRetirement>,
     /// The erasure orders. The verifier checks their signatures.
-    pub erased: Vec<SignedErasure>,
+    pub erasures: Vec<SignedErasure>,
     /// The environments of each source. `None` if only earlier versions, which did not record them,
     /// have written commits.
-    pub served: Option<SourceEnvironments>,
+    pub environments: Option<SourceEnvironments>,
     /// The highest checkpoint number in any commit.
     pub checkpoint: u64,
     /// The problems found in the log.
@@ -97,7 +97,7 @@ pub fn sha256(bytes: &[u8]) -> String {
 }
 
 /// The names in a directory, sorted.
-pub fn names(directory: &Path) -> std::io::Result<Vec<String>> {
+pub fn sorted_file_names(directory: &Path) -> std::io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         names.push(entry?.file_name().to_string_lossy().into_owned());
@@ -106,7 +106,7 @@ pub fn names(directory: &Path) -> std::io::Result<Vec<String>> {
     Ok(names)
 }
 
-pub(crate) fn version_of(name: &str) -> Option<u64> {
+pub(crate) fn version_from_name(name: &str) -> Option<u64> {
     let version = name.strip_suffix(".json")?.parse().ok()?;
     (commit_name(version) == name).then_some(version)
 }
@@ -121,19 +121,23 @@ type FileError = (PathBuf, std::io::Error);
 
 /// Loads the current state of the table in `table` from its newest snapshot and the later commits.
 pub(crate) fn open(table: &Path) -> Result<DeltaLog, FileError> {
-    let newest = snapshots::newest(table).map_err(|error| (table.to_owned(), error))?;
-    let mut log = read_after(table, newest.unwrap_or_default(), |_| ())?;
+    let newest = snapshots::read_newest(table).map_err(|error| (table.to_owned(), error))?;
+    let mut log = replay_remaining(table, newest.unwrap_or_default(), |_| ())?;
     log.steps.clear();
     Ok(log)
 }
 
 /// Replays the whole retained log of the table in `table`, and calls `check` after each commit.
-pub(crate) fn read(table: &Path, check: impl FnMut(&mut DeltaLog)) -> Result<DeltaLog, FileError> {
+pub(crate) fn replay(
+    table: &Path,
+    check: impl FnMut(&mut DeltaLog),
+) -> Result<DeltaLog, FileError> {
     let first = table.join(DIRECTORY).join(commit_name(0));
     let mut begin = DeltaLog::default();
     if !first.exists() {
         // The lake removes old commits, and a snapshot replaces them.
-        let versions = snapshots::versions(table).map_err(|error| (table.to_owned(), error))?;
+        let versions =
+            snapshots::list_versions(table).map_err(|error| (table.to_owned(), error))?;
         for version in versions {
             match snapshots::read(table, version) {
                 Ok(snapshot) => {
@@ -146,25 +150,25 @@ pub(crate) fn read(table: &Path, check: impl FnMut(&mut DeltaLog)) -> Result<Del
             }
         }
     }
-    read_after(table, begin, check)
+    replay_remaining(table, begin, check)
 }
 
-fn read_after(
+fn replay_remaining(
     table: &Path,
     mut log: DeltaLog,
     mut check: impl FnMut(&mut DeltaLog),
 ) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
     let (mut next, mut ahead) = (0, Vec::new());
-    if log.last.is_some() {
+    if log.last_commit_hash.is_some() {
         next = log.version + 1;
         check(&mut log);
     }
-    for name in names(&directory).map_err(|error| (directory.clone(), error))? {
-        let Some(version) = version_of(&name) else {
+    for name in sorted_file_names(&directory).map_err(|error| (directory.clone(), error))? {
+        let Some(version) = version_from_name(&name) else {
             if is_leftover(&name) {
                 log.leftovers.push(format!("{DIRECTORY}/{name}"));
-            } else if delta_checkpoints::is_one(&name) {
+            } else if delta_checkpoints::is_checkpoint_file(&name) {
                 ahead.push(name);
             } else {
                 log.findings.push(Finding::LogForeign { name });
@@ -176,33 +180,33 @@ fn read_after(
         }
         for version in (next..version).take(MISSING_NAMED_MAX) {
             log.findings.push(Finding::CommitMissing { version });
-            log.last = None;
+            log.last_commit_hash = None;
         }
         let path = directory.join(&name);
         let bytes = std::fs::read(&path).map_err(|error| (path, error))?;
-        log.take(version, &bytes);
+        log.replay_commit(version, &bytes);
         check(&mut log);
         next = version + 1;
     }
     // Readers would mistake a checkpoint beyond the last commit for the current state.
-    ahead.retain(|name| delta_checkpoints::version_of(name).is_some_and(|at| at >= next));
+    ahead.retain(|name| delta_checkpoints::version_from_name(name).is_some_and(|at| at >= next));
     log.findings.extend(ahead.into_iter().map(|name| Finding::LogForeign { name }));
     Ok(log)
 }
 
 impl DeltaLog {
     /// Applies the next commit, and discards the earlier positions, which only the verifier needs.
-    pub(crate) fn follow(&mut self, version: u64, bytes: &[u8]) {
-        self.take(version, bytes);
+    pub(crate) fn apply_and_prune(&mut self, version: u64, bytes: &[u8]) {
+        self.replay_commit(version, bytes);
         self.steps.clear();
     }
 
-    fn take(&mut self, version: u64, bytes: &[u8]) {
-        let previous = self.last.replace(sha256(bytes));
+    fn replay_commit(&mut self, version: u64, bytes: &[u8]) {
+        let previous = self.last_commit_hash.replace(sha256(bytes));
         self.version = version;
-        let taken = actions::read(bytes).and_then(|actions| match version {
-            0 => self.is_table(actions::table_of(&actions)?),
-            _ => self.apply(version, &actions, previous.as_deref()),
+        let taken = actions::parse_commit(bytes).and_then(|actions| match version {
+            0 => self.apply_metadata(actions::initial_metadata(&actions)?),
+            _ => self.apply_actions(version, &actions, previous.as_deref()),
         });
         if let Err(reason) = taken {
             self.findings.push(Finding::CommitDamaged { version, reason });
@@ -210,9 +214,9 @@ impl DeltaLog {
     }
 
     /// Applies a `metaData` action. It may only add columns to the same table.
-    pub(crate) fn is_table(&mut self, metadata: &Value) -> Result<(), String> {
+    pub(crate) fn apply_metadata(&mut self, metadata: &Value) -> Result<(), String> {
         let id = metadata.get("id").and_then(Value::as_str).ok_or("it has no table id")?;
-        let schema = actions::version_of(metadata);
+        let schema = actions::schema_version(metadata);
         let is_first = self.schema == 0;
         if is_first {
             id.clone_into(&mut self.lake);
@@ -223,7 +227,7 @@ impl DeltaLog {
         if !is_first {
             let mut before = self.metadata.clone();
             before["schemaString"] = metadata.get("schemaString").cloned().unwrap_or_default();
-            as_written(metadata, &before)?;
+            check_matches_expected(metadata, &before)?;
             if schema <= self.schema {
                 return Err("it removes columns".to_owned());
             }
@@ -233,7 +237,7 @@ impl DeltaLog {
         Ok(())
     }
 
-    fn apply(
+    fn apply_actions(
         &mut self,
         version: u64,
         actions: &[Value],
@@ -250,45 +254,46 @@ impl DeltaLog {
         }
         let checkpoint = info.get(CHECKPOINT_FIELD).and_then(Value::as_u64).unwrap_or(0);
         self.checkpoint = self.checkpoint.max(checkpoint);
-        if let Some(metadata) = actions::changed_table(actions)? {
-            return self.is_table(metadata);
+        if let Some(metadata) = actions::changed_metadata(actions)? {
+            return self.apply_metadata(metadata);
         }
-        actions::only(actions, &ACTIONS)?;
+        actions::check_action_kinds(actions, &ACTIONS)?;
         if let Some(retired) = info.get(RETIRED_FIELD) {
-            return self.apply_retired(parse_retired(retired)?, actions);
+            return self.apply_retirement(parse_retirement(retired)?, actions);
         }
         let mut adds = actions.iter().filter_map(|action| action.get("add"));
         let (Some(add), None) = (adds.next(), adds.next()) else {
             return Err("it does not add exactly one file".to_owned());
         };
-        let listed = actions::data_file(add, self.schema)?;
+        let listed = actions::parse_add_action(add, self.schema)?;
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
         let erasure = info.get(ERASED_FIELD).map(SignedErasure::deserialize).transpose();
         let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
         let data_change = removes.is_empty() || erasure.is_some();
-        let written = actions::add(&listed, moment(add, "modificationTime"), data_change);
+        let written =
+            actions::add_action(&listed, action_timestamp(add, "modificationTime"), data_change);
         // Report this last, so that the rest of the commit is still checked.
-        let as_written = as_written(add, &written["add"]);
+        let as_written = check_matches_expected(add, &written["add"]);
         if !removes.is_empty() {
-            let is_new = |erasure: &SignedErasure| self.erased.last() != Some(erasure);
+            let is_new = |erasure: &SignedErasure| self.erasures.last() != Some(erasure);
             let new = erasure.filter(is_new);
-            self.erased.extend(new);
+            self.erasures.extend(new);
             return self.apply_merge(listed, &removes, data_change).and(as_written);
         }
         let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
         let position = position.ok_or("it lacks the lake's position")?;
         actions::check_sequences(&position, actions)?;
-        self.take_served(info)?;
+        self.apply_environments(info)?;
         self.apply_append(listed, position).and(as_written)
     }
 
     /// Applies the environments that a commit records for the first time for a source.
-    fn take_served(&mut self, info: &Value) -> Result<(), String> {
+    fn apply_environments(&mut self, info: &Value) -> Result<(), String> {
         let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
         let new: SourceEnvironments =
             serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
-        let served = self.served.get_or_insert_default();
+        let served = self.environments.get_or_insert_default();
         for (source, environments) in new {
             served.entry(source).or_default().extend(environments);
         }
@@ -299,7 +304,7 @@ impl DeltaLog {
     /// Earlier versions list all sources.
     fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
         let (first, after) = (listed.file.first, listed.file.end());
-        let begin = self.begin().frontier.size();
+        let begin = self.start_position().frontier.size();
         let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end());
         let size = step.frontier.size();
         self.files.insert(first, listed);
@@ -315,16 +320,22 @@ impl DeltaLog {
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn begin(&self) -> LakePosition {
-        let retired = self.retired.as_ref();
-        retired.and_then(|signed| LakePosition::after(&signed.content)).unwrap_or_default()
+    pub(crate) fn start_position(&self) -> LakePosition {
+        let retired = self.retirement.as_ref();
+        retired
+            .and_then(|signed| LakePosition::from_retirement(&signed.content))
+            .unwrap_or_default()
     }
 
     /// Applies a retention commit. It must remove all records up to the end of the proof, and none
     /// after it. The verifier checks the signature.
-    fn apply_retired(&mut self, signed: SignedRetirement, actions: &[Value]) -> Result<(), String> {
-        let position =
-            LakePosition::after(&signed.content).ok_or("its retention proof is invalid")?;
+    fn apply_retirement(
+        &mut self,
+        signed: SignedRetirement,
+        actions: &[Value],
+    ) -> Result<(), String> {
+        let position = LakePosition::from_retirement(&signed.content)
+            .ok_or("its retention proof is invalid")?;
         let end = position.frontier.size();
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
@@ -333,8 +344,9 @@ impl DeltaLog {
         for file in &gone {
             let remove =
                 removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
-            let written = actions::remove(file, moment(remove, "deletionTimestamp"), true);
-            as_written(remove, &written["remove"])?;
+            let written =
+                actions::remove_action(file, action_timestamp(remove, "deletionTimestamp"), true);
+            check_matches_expected(remove, &written["remove"])?;
         }
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let is_odd = gone.is_empty() || cut < end || removes.next().is_some();
@@ -343,13 +355,13 @@ impl DeltaLog {
         }
         for file in gone {
             self.files.remove(&file.first);
-            self.merged.push(file.path);
+            self.replaced_files.push(file.path);
         }
         self.steps = self.steps.split_off(&(end + 1));
-        self.retired = Some(signed);
+        self.retirement = Some(signed);
         let Some(add) = adds.first() else { return Ok(()) };
-        let left = actions::data_file(add, self.schema)?;
-        let written = actions::add(&left, moment(add, "modificationTime"), true);
+        let left = actions::parse_add_action(add, self.schema)?;
+        let written = actions::add_action(&left, action_timestamp(add, "modificationTime"), true);
         let (first, last) = (left.file.first, left.file.end());
         self.files.insert(first, left);
         if (first, last) != (end, cut) {
@@ -357,7 +369,7 @@ impl DeltaLog {
                 "records {end} to {cut} should remain, but its file has {first} to {last}"
             ));
         }
-        as_written(add, &written["add"])
+        check_matches_expected(add, &written["add"])
     }
 
     /// Applies a merge or an erasure. The new file must cover exactly the records of the removed
@@ -373,9 +385,9 @@ impl DeltaLog {
             let path = remove.get("path").and_then(Value::as_str).unwrap_or("");
             match self.files.get(&next) {
                 Some(old) if old.file.path == path => {
-                    let at = moment(remove, "deletionTimestamp");
-                    let written = actions::remove(&old.file, at, data_change);
-                    as_written(remove, &written["remove"])?;
+                    let at = action_timestamp(remove, "deletionTimestamp");
+                    let written = actions::remove_action(&old.file, at, data_change);
+                    check_matches_expected(remove, &written["remove"])?;
                     next = old.file.end();
                 }
                 _ => {
@@ -392,16 +404,16 @@ impl DeltaLog {
         }
         let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
         for at in gone {
-            self.merged.extend(self.files.remove(&at).map(|old| old.file.path));
+            self.replaced_files.extend(self.files.remove(&at).map(|old| old.file.path));
         }
-        self.join_steps(listed.file.first, next);
+        self.fold_merged_steps(listed.file.first, next);
         self.files.insert(listed.file.first, listed);
         Ok(())
     }
 
     /// Folds the steps inside a merged file into its last step, the only one that is checked
     /// against the file.
-    fn join_steps(&mut self, first: u64, end: u64) {
+    fn fold_merged_steps(&mut self, first: u64, end: u64) {
         let inside = self.steps.range(first..end).map(|(at, _)| *at);
         let inside: Vec<u64> = inside.filter(|at| *at > first).collect();
         let mut joined = LakePosition::default();
@@ -416,7 +428,7 @@ impl DeltaLog {
 }
 
 /// Parses a signed retention proof.
-pub(crate) fn parse_retired(said: &Value) -> Result<SignedRetirement, String> {
+pub(crate) fn parse_retirement(said: &Value) -> Result<SignedRetirement, String> {
     let bytes =
         hex::decode(said.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
     SignedRetirement::decode(&bytes).map_err(|error| format!("its proof: {error}"))

@@ -21,7 +21,7 @@ use crate::verify::Finding;
 pub struct LogFollower {
     directory: PathBuf,
     key: PublicKey,
-    seen: Mutex<FollowerState>,
+    state: Mutex<FollowerState>,
 }
 
 /// The log state that has been read so far.
@@ -35,42 +35,44 @@ impl LogFollower {
     /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
     pub fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
         let records = directory.join(table::DIRECTORY);
-        let seen = Mutex::new(FollowerState::begin(&records)?);
-        Ok(Self { directory: directory.to_owned(), key, seen })
+        let seen = Mutex::new(FollowerState::load(&records)?);
+        Ok(Self { directory: directory.to_owned(), key, state: seen })
     }
 
     /// Reads any new commits.
     pub fn catch_up(&self) -> Result<(), StoreError> {
-        self.seen.lock().catch_up(&self.directory.join(table::DIRECTORY))
+        self.state.lock().catch_up(&self.directory.join(table::DIRECTORY))
     }
 }
 
 impl FollowerState {
-    fn begin(table: &Path) -> Result<Self, StoreError> {
+    fn load(table: &Path) -> Result<Self, StoreError> {
         let log = log::open(table).map_err(|(path, source)| StoreError::File { path, source })?;
         let mut seen = Self { log, files: Arc::default() };
-        seen.show()?;
+        seen.publish_files()?;
         Ok(seen)
     }
 
     fn catch_up(&mut self, table: &Path) -> Result<(), StoreError> {
         let (before, directory) = (self.log.version, table.join(log::DIRECTORY));
-        while let Some(bytes) = read(&directory.join(log::commit_name(self.log.version + 1)))? {
-            self.log.follow(self.log.version + 1, &bytes);
-            self.log.merged.clear();
+        while let Some(bytes) =
+            read_if_exists(&directory.join(log::commit_name(self.log.version + 1)))?
+        {
+            self.log.apply_and_prune(self.log.version + 1, &bytes);
+            self.log.replaced_files.clear();
         }
         if self.log.version > before {
-            return self.show();
+            return self.publish_files();
         }
         // For a follower that is far behind, the next commit may already have been removed.
-        let newest = snapshots::versions(table).map_err(file_error(table))?.pop();
+        let newest = snapshots::list_versions(table).map_err(file_error(table))?.pop();
         if newest.is_some_and(|newest| newest > before) {
-            *self = Self::begin(table)?;
+            *self = Self::load(table)?;
         }
         Ok(())
     }
 
-    fn show(&mut self) -> Result<(), StoreError> {
+    fn publish_files(&mut self) -> Result<(), StoreError> {
         self.log.findings.retain(|finding| !matches!(finding, Finding::LogForeign { .. }));
         if let Some(finding) = self.log.findings.first() {
             return Err(StoreError::State(finding.to_string()));
@@ -81,7 +83,7 @@ impl FollowerState {
 }
 
 /// Returns a file's bytes, or `None` if it does not exist yet.
-fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -92,7 +94,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
 impl LakeView for LogFollower {
     fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError> {
         self.catch_up()?;
-        Ok(Arc::clone(&self.seen.lock().files))
+        Ok(Arc::clone(&self.state.lock().files))
     }
 
     fn directory(&self) -> &Path {
@@ -103,12 +105,12 @@ impl LakeView for LogFollower {
         self.key
     }
 
-    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
+    fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError> {
         self.catch_up()?;
-        Ok(self.seen.lock().log.retired.clone())
+        Ok(self.state.lock().log.retirement.clone())
     }
 
-    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError> {
-        Ok(self.seen.lock().log.erased.clone())
+    fn erasure_orders(&self) -> Result<Vec<SignedErasure>, StoreError> {
+        Ok(self.state.lock().log.erasures.clone())
     }
 }

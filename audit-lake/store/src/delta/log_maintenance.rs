@@ -15,19 +15,19 @@ use crate::error::StoreError;
 /// Writes `log` as a snapshot of the table in `table`. A failure is only logged, and the older
 /// files stay.
 pub(crate) fn run(table: &Path, log: &DeltaLog, now: Timestamp) {
-    if let Err(error) = renew(table, log, now) {
+    if let Err(error) = snapshot_and_prune(table, log, now) {
         tracing::warn!(%error, "could not snapshot the table; keeping its log until the next snapshot");
     }
 }
 
-fn renew(table: &Path, log: &DeltaLog, now: Timestamp) -> Result<(), StoreError> {
-    let before = snapshots::versions(table).map_err(file_error(table))?.pop();
+fn snapshot_and_prune(table: &Path, log: &DeltaLog, now: Timestamp) -> Result<(), StoreError> {
+    let before = snapshots::list_versions(table).map_err(file_error(table))?.pop();
     snapshots::write(table, log)?;
     delta_checkpoints::create(table, log, now.0.div_euclid(1_000))?;
     if let Some(before) = before.filter(|before| delta_checkpoints::exists(table, *before)) {
         remove_before(table, before).map_err(file_error(table))?;
     }
-    checkpoint_bundles::pack(table.parent().unwrap_or(table))
+    checkpoint_bundles::bundle_old_checkpoints(table.parent().unwrap_or(table))
 }
 
 /// Removes everything before the second newest snapshot, `version`. A reader may still be replaying

@@ -19,18 +19,18 @@ pub(crate) const DIRECTORY: &str = "snapshots";
 /// The number of commits between two snapshots.
 pub(crate) const COMMITS: u64 = 250;
 
-fn directory(table: &Path) -> PathBuf {
+fn snapshot_directory(table: &Path) -> PathBuf {
     table.with_file_name(DIRECTORY)
 }
 
-fn path(table: &Path, version: u64) -> PathBuf {
-    directory(table).join(log::commit_name(version))
+fn snapshot_path(table: &Path, version: u64) -> PathBuf {
+    snapshot_directory(table).join(log::commit_name(version))
 }
 
 /// Returns the commit versions that have snapshots, oldest first.
-pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
-    match log::names(&directory(table)) {
-        Ok(names) => Ok(names.iter().filter_map(|name| log::version_of(name)).collect()),
+pub(crate) fn list_versions(table: &Path) -> io::Result<Vec<u64>> {
+    match log::sorted_file_names(&snapshot_directory(table)) {
+        Ok(names) => Ok(names.iter().filter_map(|name| log::version_from_name(name)).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }
@@ -50,24 +50,26 @@ pub(crate) fn render(log: &DeltaLog) -> String {
             json!(listed.sha256),
         ];
         // Omit the empty field, as earlier versions did.
-        all.into_iter().chain((!long.is_none()).then(|| json!(long.to_string()))).collect::<Value>()
+        all.into_iter()
+            .chain((!long.is_empty()).then(|| json!(long.to_string())))
+            .collect::<Value>()
     };
     let mut said = json!({
         "version": log.version,
-        "commit": log.last,
+        "commit": log.last_commit_hash,
         "table": log.metadata,
         "checkpoint": log.checkpoint,
         "position": log.position.to_json(None),
-        "served": log.served,
+        "served": log.environments,
         "files": log.files.values().map(file).collect::<Vec<_>>(),
-        "merged": log.merged,
+        "merged": log.replaced_files,
     });
     // Omit the empty fields, as earlier versions did.
-    if let Some(retired) = &log.retired {
+    if let Some(retired) = &log.retirement {
         said["retired"] = hex::encode(retired.to_bytes()).into();
     }
-    if !log.erased.is_empty() {
-        said["erased"] = json!(log.erased);
+    if !log.erasures.is_empty() {
+        said["erased"] = json!(log.erasures);
     }
     let said = said.to_string();
     let sha256 = log::sha256(said.as_bytes());
@@ -76,7 +78,8 @@ pub(crate) fn render(log: &DeltaLog) -> String {
 
 /// Reads and validates a snapshot. The error describes the damage.
 pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
-    let text = std::fs::read_to_string(path(table, version)).map_err(|error| error.to_string())?;
+    let text = std::fs::read_to_string(snapshot_path(table, version))
+        .map_err(|error| error.to_string())?;
     let mut lines = text.lines();
     let said = lines.next().unwrap_or_default();
     if lines.next() != Some(&log::sha256(said.as_bytes())) {
@@ -92,31 +95,31 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
 }
 
 /// Parses a data file name. It must be valid, because the lake deletes files by these names.
-fn name(said: &Value) -> Option<String> {
+fn parse_file_name(said: &Value) -> Option<String> {
     said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
 }
 
 fn parse(said: &Value) -> Option<DeltaLog> {
     let mut log = DeltaLog::default();
-    log.is_table(said.get("table")?).ok()?;
+    log.apply_metadata(said.get("table")?).ok()?;
     log.version = said.get("version")?.as_u64()?;
-    log.last = Some(said.get("commit")?.as_str()?.to_owned());
+    log.last_commit_hash = Some(said.get("commit")?.as_str()?.to_owned());
     log.checkpoint = said.get("checkpoint")?.as_u64()?;
     log.position = LakePosition::from_json(said.get("position")?)?;
     if let Some(retired) = said.get("retired") {
-        log.retired = Some(log::parse_retired(retired).ok()?);
+        log.retirement = Some(log::parse_retirement(retired).ok()?);
     }
     if let Some(erased) = said.get("erased") {
-        log.erased = serde_json::from_value(erased.clone()).ok()?;
+        log.erasures = serde_json::from_value(erased.clone()).ok()?;
     }
-    log.served = serde_json::from_value(said.get("served")?.clone()).ok()?;
+    log.environments = serde_json::from_value(said.get("served")?.clone()).ok()?;
     for file in said.get("files")?.as_array()? {
         let number = |at: usize| file.get(at)?.as_u64();
         let text = |at: usize| Some(file.get(at)?.as_str()?.to_owned());
         let file = DataFile {
             first: number(0)?,
             count: number(1)?,
-            path: name(file.get(2)?)?,
+            path: parse_file_name(file.get(2)?)?,
             size_bytes: number(3)?,
             record_bytes: number(4),
             long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
@@ -125,7 +128,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
     for merged in said.get("merged")?.as_array()? {
-        log.merged.push(name(merged)?);
+        log.replaced_files.push(parse_file_name(merged)?);
     }
     let (size, position) = (log.position.frontier.size(), log.position.clone());
     log.steps.insert(size, position);
@@ -133,12 +136,13 @@ fn parse(said: &Value) -> Option<DeltaLog> {
 }
 
 /// Checks that the snapshot of `log`'s last commit, if there is one, agrees with the commits.
-pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
-    if !path(table, log.version).exists() {
+pub(crate) fn check_against_log(table: &Path, log: &DeltaLog) -> Result<(), String> {
+    if !snapshot_path(table, log.version).exists() {
         return Ok(());
     }
     // Ignore the replaced files: a snapshot lists only those that still existed.
-    let snapshot = DeltaLog { merged: log.merged.clone(), ..read(table, log.version)? };
+    let snapshot =
+        DeltaLog { replaced_files: log.replaced_files.clone(), ..read(table, log.version)? };
     if render(&snapshot) == render(log) {
         Ok(())
     } else {
@@ -147,8 +151,8 @@ pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
 }
 
 /// Returns the newest readable snapshot. An older one gives the same state after more commits.
-pub(crate) fn newest(table: &Path) -> io::Result<Option<DeltaLog>> {
-    for version in versions(table)?.into_iter().rev() {
+pub(crate) fn read_newest(table: &Path) -> io::Result<Option<DeltaLog>> {
+    for version in list_versions(table)?.into_iter().rev() {
         match read(table, version) {
             Ok(log) => return Ok(Some(log)),
             Err(reason) => tracing::warn!(version, reason, "ignoring an unreadable table snapshot"),
@@ -159,14 +163,15 @@ pub(crate) fn newest(table: &Path) -> io::Result<Option<DeltaLog>> {
 
 /// Writes a snapshot, durable before this returns.
 pub(crate) fn write(table: &Path, log: &DeltaLog) -> Result<(), StoreError> {
-    let directory = directory(table);
+    let directory = snapshot_directory(table);
     std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
-    let path = path(table, log.version);
+    let path = snapshot_path(table, log.version);
     atomic_file::write(&path, render(log).as_bytes(), FileAccess::Shared).map_err(file_error(&path))
 }
 
 /// Removes the snapshots before `version`.
 pub(crate) fn remove_before(table: &Path, version: u64) -> io::Result<()> {
-    let older: BTreeSet<u64> = versions(table)?.into_iter().filter(|old| *old < version).collect();
-    older.into_iter().try_for_each(|old| std::fs::remove_file(path(table, old)))
+    let older: BTreeSet<u64> =
+        list_versions(table)?.into_iter().filter(|old| *old < version).collect();
+    older.into_iter().try_for_each(|old| std::fs::remove_file(snapshot_path(table, old)))
 }

@@ -60,7 +60,7 @@ impl DataFile {
     }
 
     /// Returns the compaction level: the logarithm of the record count to the base [`MERGE_FILES`].
-    pub(crate) fn level(&self) -> u32 {
+    pub(crate) fn compaction_level(&self) -> u32 {
         self.count.max(1).ilog(MERGE_FILES as u64)
     }
 }
@@ -87,7 +87,7 @@ impl LakePosition {
     }
 
     /// Returns the position after the deleted records, or `None` if the proof is malformed.
-    pub(crate) fn after(retirement: &Retirement) -> Option<Self> {
+    pub(crate) fn from_retirement(retirement: &Retirement) -> Option<Self> {
         let frontier = MerkleFrontier::from_bytes(&retirement.frontier).ok()?;
         let head = |head: &SourceHead| {
             (head.source.clone(), ChainState { seq: head.seq, chain: head.chain })
@@ -175,7 +175,7 @@ pub enum TableChange {
 }
 
 impl TableChange {
-    pub(crate) fn added(&self) -> Option<&CommittedFile> {
+    pub(crate) fn added_file(&self) -> Option<&CommittedFile> {
         match self {
             Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
                 Some(added)
@@ -195,12 +195,12 @@ pub struct RecordsTable {
     /// The version of the latest snapshot.
     snapshot: u64,
     /// A failed commit and its file's contents. It may have taken effect anyway.
-    doubt: Option<(TableChange, String)>,
+    in_doubt: Option<(TableChange, String)>,
     /// The files that a merge replaced, with the time. They are deleted once no query can be
     /// reading them.
-    merged: Vec<(Instant, String)>,
+    replaced_files: Vec<(Instant, String)>,
     /// The time for which replaced files are kept.
-    pub merged_kept: Duration,
+    pub replaced_file_ttl: Duration,
     /// The bucket mirror, to which commits are written first.
     mirror: Option<Arc<BucketMirror>>,
 }
@@ -230,8 +230,8 @@ impl RecordsTable {
         let directory = lake.join(DIRECTORY);
         std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
         let directory = directory.canonicalize().map_err(file_error(&directory))?;
-        if is_new(&directory)? {
-            create(&directory)?;
+        if has_no_commits(&directory)? {
+            create_table(&directory)?;
         }
         let mut log =
             log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
@@ -247,14 +247,14 @@ impl RecordsTable {
         } else {
             None
         };
-        let snapshot = snapshots::versions(&directory).map_err(file_error(&directory))?;
+        let snapshot = snapshots::list_versions(&directory).map_err(file_error(&directory))?;
         let mut table = Self {
             directory,
             snapshot: snapshot.last().copied().unwrap_or(0),
-            doubt: None,
+            in_doubt: None,
             mirror: None,
-            merged_kept: Duration::from_millis(MERGED_KEPT.0),
-            merged: std::mem::take(&mut log.merged)
+            replaced_file_ttl: Duration::from_millis(MERGED_KEPT.0),
+            replaced_files: std::mem::take(&mut log.replaced_files)
                 .into_iter()
                 .map(|path| (Instant::now(), path))
                 .collect(),
@@ -269,8 +269,8 @@ impl RecordsTable {
 
     /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
     /// have all files.
-    pub fn mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
-        mirror.complete(&self.log)?;
+    pub fn attach_mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
+        mirror.copy_missing_files(&self.log)?;
         self.mirror = Some(mirror);
         Ok(())
     }
@@ -282,43 +282,43 @@ impl RecordsTable {
     }
 
     /// Returns the signed proof for the records that retention has deleted.
-    pub fn retired(&self) -> Option<&SignedRetirement> {
-        self.log.retired.as_ref()
+    pub fn retirement(&self) -> Option<&SignedRetirement> {
+        self.log.retirement.as_ref()
     }
 
     /// Returns the erasure orders.
-    pub fn erased(&self) -> &[SignedErasure] {
-        &self.log.erased
+    pub fn erasures(&self) -> &[SignedErasure] {
+        &self.log.erasures
     }
 
     /// The visible files, in lake order.
-    pub fn listed(&self) -> impl Iterator<Item = &CommittedFile> {
+    pub fn visible_files(&self) -> impl Iterator<Item = &CommittedFile> {
         self.log.files.values()
     }
 
     /// Deletes all replaced files now. There must be no concurrent readers.
     pub fn remove_replaced(&mut self) {
-        self.remove_merged(Duration::ZERO);
+        self.remove_old_replaced(Duration::ZERO);
     }
 
     /// Returns the environments of each source, or `None` if the commits predate that field.
-    pub fn served(&self) -> Option<&SourceEnvironments> {
-        self.log.served.as_ref()
+    pub fn source_environments(&self) -> Option<&SourceEnvironments> {
+        self.log.environments.as_ref()
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn begin(&self) -> LakePosition {
-        self.log.begin()
+    pub(crate) fn start_position(&self) -> LakePosition {
+        self.log.start_position()
     }
 
     /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
-    pub(crate) fn next_snapshot(&mut self) -> Option<DeltaLog> {
+    pub(crate) fn take_due_snapshot(&mut self) -> Option<DeltaLog> {
         if self.log.version < self.snapshot + snapshots::COMMITS {
             return None;
         }
         self.snapshot = self.log.version;
-        let merged = self.merged.iter().map(|(_, path)| path.clone()).collect();
-        Some(DeltaLog { merged, ..self.log.clone() })
+        let merged = self.replaced_files.iter().map(|(_, path)| path.clone()).collect();
+        Some(DeltaLog { replaced_files: merged, ..self.log.clone() })
     }
 
     /// Returns the table's directory.
@@ -331,7 +331,7 @@ impl RecordsTable {
     pub fn remove_leftovers(&self, files: &[DataFile]) -> Result<(), StoreError> {
         let committed = files.last().map_or(0, DataFile::end);
         let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
-        for name in log::names(&self.directory).map_err(file_error(&self.directory))? {
+        for name in log::sorted_file_names(&self.directory).map_err(file_error(&self.directory))? {
             let Some((first, count)) = data_files::parse_name(&name) else { continue };
             if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
                 let path = self.directory.join(&name);
@@ -343,35 +343,39 @@ impl RecordsTable {
     }
 
     /// Writes rows to a new, uncommitted Parquet file.
-    pub(crate) fn put(&self, first: u64, rows: &[RecordRow]) -> Result<CommittedFile, StoreError> {
-        let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::batch(rows)?));
+    pub(crate) fn write_data_file(
+        &self,
+        first: u64,
+        rows: &[RecordRow],
+    ) -> Result<CommittedFile, StoreError> {
+        let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::to_batch(rows)?));
         data_files::write(&self.directory, (first, rows.len() as u64), parts)
     }
 
     /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
-    /// number. After an error, call [`RecordsTable::settle`] to learn whether it took effect.
+    /// number. After an error, call [`RecordsTable::resolve_in_doubt`] to learn whether it took effect.
     pub fn commit(
         &mut self,
         change: TableChange,
         checkpoint: u64,
         at: Timestamp,
     ) -> Result<TableChange, StoreError> {
-        let actions = self.actions(&change, checkpoint, at.0.div_euclid(1_000));
+        let actions = self.commit_actions(&change, checkpoint, at.0.div_euclid(1_000));
         let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
         if let Err(error) = self.write_commit(&change, &text) {
-            self.doubt = Some((change, text));
+            self.in_doubt = Some((change, text));
             return Err(error);
         }
-        self.committed(&text);
+        self.apply_own_commit(&text);
         Ok(change)
     }
 
-    fn actions(&self, change: &TableChange, checkpoint: u64, millis: i64) -> Vec<Value> {
+    fn commit_actions(&self, change: &TableChange, checkpoint: u64, millis: i64) -> Vec<Value> {
         match change {
             TableChange::Append { added, position, sources, served } => {
                 let mut info = self.commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
-                if !served.is_empty() || self.log.served.is_none() {
+                if !served.is_empty() || self.log.environments.is_none() {
                     info[log::SERVED_FIELD] = json!(served);
                 }
                 let mut actions = vec![json!({ "commitInfo": info })];
@@ -382,29 +386,36 @@ impl RecordsTable {
                         json!({ "appId": source, "version": head.seq, "lastUpdated": millis });
                     actions.push(json!({ "txn": txn }));
                 }
-                actions.push(actions::add(added, millis, true));
+                actions.push(actions::add_action(added, millis, true));
                 actions
             }
             TableChange::Merge { added, replaced } => {
                 let info = self.commit_info("OPTIMIZE", checkpoint, millis);
                 let mut actions = vec![json!({ "commitInfo": info })];
-                actions.extend(replaced.iter().map(|file| actions::remove(file, millis, false)));
-                actions.push(actions::add(added, millis, false));
+                actions.extend(
+                    replaced.iter().map(|file| actions::remove_action(file, millis, false)),
+                );
+                actions.push(actions::add_action(added, millis, false));
                 actions
             }
             TableChange::Retire { retirement, left, replaced } => {
                 let mut info = self.commit_info("DELETE", checkpoint, millis);
                 info[log::RETIRED_FIELD] = hex::encode(retirement.to_bytes()).into();
                 let mut actions = vec![json!({ "commitInfo": info })];
-                actions.extend(replaced.iter().map(|file| actions::remove(file, millis, true)));
-                actions.extend(left.iter().map(|left| actions::add(left, millis, true)));
+                actions
+                    .extend(replaced.iter().map(|file| actions::remove_action(file, millis, true)));
+                actions.extend(left.iter().map(|left| actions::add_action(left, millis, true)));
                 actions
             }
             TableChange::Erase { erasure, added, replaced } => {
                 let mut info = self.commit_info("UPDATE", checkpoint, millis);
                 info[log::ERASED_FIELD] = erasure.to_json();
-                let removed = actions::remove(replaced, millis, true);
-                vec![json!({ "commitInfo": info }), removed, actions::add(added, millis, true)]
+                let removed = actions::remove_action(replaced, millis, true);
+                vec![
+                    json!({ "commitInfo": info }),
+                    removed,
+                    actions::add_action(added, millis, true),
+                ]
             }
             TableChange::Columns { metadata } => vec![
                 json!({ "commitInfo": self.commit_info("ADD COLUMN", checkpoint, millis) }),
@@ -413,15 +424,15 @@ impl RecordsTable {
         }
     }
 
-    fn committed(&mut self, text: &str) {
-        self.log.follow(self.next_version(), text.as_bytes());
+    fn apply_own_commit(&mut self, text: &str) {
+        self.log.apply_and_prune(self.next_version(), text.as_bytes());
         for finding in self.log.findings.drain(..) {
             tracing::error!(%finding, "the lake cannot replay its own commit");
         }
-        if !self.log.merged.is_empty() {
-            self.remove_merged(self.merged_kept);
+        if !self.log.replaced_files.is_empty() {
+            self.remove_old_replaced(self.replaced_file_ttl);
             let now = Instant::now();
-            self.merged.extend(self.log.merged.drain(..).map(|path| (now, path)));
+            self.replaced_files.extend(self.log.replaced_files.drain(..).map(|path| (now, path)));
         }
     }
 
@@ -431,13 +442,13 @@ impl RecordsTable {
 
     /// Returns true if the outcome of the last commit is unknown.
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.doubt.is_some()
+        self.in_doubt.is_some()
     }
 
     /// Determines whether the last failed commit took effect anyway, and returns its change if so.
     /// Nothing else may be committed until this succeeds.
-    pub(crate) fn settle(&mut self) -> Result<Option<TableChange>, StoreError> {
-        let Some((change, text)) = self.doubt.take() else { return Ok(None) };
+    pub(crate) fn resolve_in_doubt(&mut self) -> Result<Option<TableChange>, StoreError> {
+        let Some((change, text)) = self.in_doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
         let settled = match std::fs::read(&path) {
@@ -445,14 +456,14 @@ impl RecordsTable {
                 Err(StoreError::Foreign(log::commit_name(self.next_version())))
             }
             // Never acknowledge a commit that a power loss could undo.
-            Ok(_) => sync(&path).and_then(|()| sync(&directory)),
+            Ok(_) => sync_to_disk(&path).and_then(|()| sync_to_disk(&directory)),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(file_error(&path)(error))
             }
             // An unanswered bucket request may still arrive, so complete the commit.
             Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
             Err(_) => {
-                if let Some(added) = change.added() {
+                if let Some(added) = change.added_file() {
                     // Its file was never visible. If removal fails, it is cleaned up as a leftover.
                     let _gone = std::fs::remove_file(self.directory.join(&added.file.path));
                 }
@@ -461,11 +472,11 @@ impl RecordsTable {
         };
         match settled {
             Ok(()) => {
-                self.committed(&text);
+                self.apply_own_commit(&text);
                 Ok(Some(change))
             }
             Err(error) => {
-                self.doubt = Some((change, text));
+                self.in_doubt = Some((change, text));
                 Err(error)
             }
         }
@@ -479,7 +490,7 @@ impl RecordsTable {
             "isBlindAppend": operation == "WRITE",
             "engineInfo": concat!("writ/", env!("CARGO_PKG_VERSION")),
             log::CHECKPOINT_FIELD: checkpoint,
-            log::PREVIOUS_FIELD: self.log.last,
+            log::PREVIOUS_FIELD: self.log.last_commit_hash,
         })
     }
 
@@ -487,15 +498,19 @@ impl RecordsTable {
     /// (L3).
     fn write_commit(&self, change: &TableChange, text: &str) -> Result<(), StoreError> {
         if let Some(mirror) = &self.mirror {
-            mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
+            mirror.upload_commit(
+                self.next_version(),
+                text,
+                change.added_file().map(|added| &added.file),
+            )?;
         }
         write_commit_file(&self.directory, self.next_version(), text)
     }
 
     /// Deletes the files that were replaced at least `after` ago, by the monotonic clock.
-    fn remove_merged(&mut self, after: Duration) {
+    fn remove_old_replaced(&mut self, after: Duration) {
         let directory = &self.directory;
-        self.merged.retain(|(at, path)| {
+        self.replaced_files.retain(|(at, path)| {
             let kept = at.elapsed() < after;
             if !kept {
                 // It may be gone already; one that stays does no harm.
@@ -508,17 +523,17 @@ impl RecordsTable {
 
 /// Returns true if the table has no commits. Checking commit 0 is not enough, because old commits
 /// are removed.
-fn is_new(directory: &Path) -> Result<bool, StoreError> {
+fn has_no_commits(directory: &Path) -> Result<bool, StoreError> {
     let log = directory.join(log::DIRECTORY);
-    match log::names(&log) {
-        Ok(names) => Ok(!names.iter().any(|name| log::version_of(name).is_some())),
+    match log::sorted_file_names(&log) {
+        Ok(names) => Ok(!names.iter().any(|name| log::version_from_name(name).is_some())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(file_error(&log)(error)),
     }
 }
 
 /// Writes commit 0 of a new table.
-fn create(directory: &Path) -> Result<(), StoreError> {
+fn create_table(directory: &Path) -> Result<(), StoreError> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let millis = i64::try_from(now.as_millis()).unwrap_or_default();
     let actions = actions::create_table(&uuid::Uuid::new_v4().to_string(), millis)?;
@@ -539,6 +554,6 @@ fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), Store
 
 /// Syncs a file, or a directory's entries, to disk. This is essential, because a source discards
 /// acknowledged records.
-pub(crate) fn sync(path: &Path) -> Result<(), StoreError> {
+pub(crate) fn sync_to_disk(path: &Path) -> Result<(), StoreError> {
     std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(file_error(path))
 }

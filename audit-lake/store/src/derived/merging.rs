@@ -8,7 +8,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
-use super::{DerivedFile, DerivedManifest, DerivedPart, DerivedTable, plain, write};
+use super::{
+    DerivedFile, DerivedManifest, DerivedPart, DerivedTable, storage_schema, write_batches,
+};
 use crate::delta::table::file_error;
 use crate::error::StoreError;
 
@@ -22,7 +24,7 @@ const ROWS_BYTES: u64 = 4 * 1024 * 1024;
 const ROWS_MAX: u64 = 8_192;
 
 /// Returns the parts to merge next: as many single-step parts from one week as possible.
-fn due(parts: &[DerivedPart]) -> Option<Range<usize>> {
+fn next_parts_to_merge(parts: &[DerivedPart]) -> Option<Range<usize>> {
     let small = parts.iter().rev().take_while(|part| part.steps.len() == 1).count();
     let mut first = parts.len() - small;
     while let Some(part) = parts.get(first) {
@@ -43,7 +45,7 @@ pub(super) fn merge(
     directory: &Path,
     derived: &mut DerivedManifest,
 ) -> Result<Vec<DerivedFile>, StoreError> {
-    let Some(due) = due(&derived.parts) else { return Ok(Vec::new()) };
+    let Some(due) = next_parts_to_merge(&derived.parts) else { return Ok(Vec::new()) };
     let later = derived.parts.split_off(due.end);
     let mut run = derived.parts.split_off(due.start);
     let steps = run.iter().flat_map(|part| part.steps.iter().copied()).collect();
@@ -51,7 +53,7 @@ pub(super) fn merge(
     let one = |table: DerivedTable| {
         let files: Vec<&DerivedFile> =
             run.iter().filter_map(|part| part.files.get(&table)).collect();
-        Ok((table, concatenate(directory, table, &files)?))
+        Ok((table, concatenate_files(directory, table, &files)?))
     };
     let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
     let first = run.first_mut();
@@ -61,7 +63,7 @@ pub(super) fn merge(
     Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
 
-fn concatenate(
+fn concatenate_files(
     directory: &Path,
     table: DerivedTable,
     files: &[&DerivedFile],
@@ -69,8 +71,8 @@ fn concatenate(
     let mut schema: Option<SchemaRef> = None;
     let mut readers = Vec::new();
     for file in files {
-        let reader = read(directory, file)?;
-        schema.get_or_insert_with(|| plain(&reader.0));
+        let reader = open_batch_reader(directory, file)?;
+        schema.get_or_insert_with(|| storage_schema(&reader.0));
         readers.push(reader.1);
     }
     let schema = schema.unwrap_or_else(crate::records::columns::schema);
@@ -78,11 +80,17 @@ fn concatenate(
         RecordBatch::try_new(schema.clone(), batch.columns().to_vec()).map_err(StoreError::from)
     };
     let batches = readers.into_iter().flatten().map(|batch| again(batch?));
-    write(directory, table, files.iter().map(|file| file.rows).sum(), schema.clone(), batches)
+    write_batches(
+        directory,
+        table,
+        files.iter().map(|file| file.rows).sum(),
+        schema.clone(),
+        batches,
+    )
 }
 
 /// Opens a file for reading in batches that fit in memory, however long its statements are.
-fn read(
+fn open_batch_reader(
     directory: &Path,
     file: &DerivedFile,
 ) -> Result<(SchemaRef, ParquetRecordBatchReader), StoreError> {
@@ -96,7 +104,7 @@ fn read(
     Ok((
         schema,
         builder
-            .with_batch_size(usize::try_from(rows).unwrap_or(1).min(file.long.rows_at_once()))
+            .with_batch_size(usize::try_from(rows).unwrap_or(1).min(file.long.max_batch_rows()))
             .build()?,
     ))
 }

@@ -22,13 +22,13 @@ use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde::{Deserialize, Serialize};
-pub use tables::{DerivedRows, Deriver, OpenRecords, plain};
+pub use tables::{DerivedRows, Deriver, OpenRecords, storage_schema};
 use tokio_util::sync::CancellationToken;
 use writ_audit::keys::{PublicKey, SigningKey};
 use writ_node::Clock;
 use writ_node::atomic_file::{self, FileAccess};
 
-use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
+use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync_to_disk};
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
 use crate::records::data_files::WrittenFile;
@@ -105,7 +105,7 @@ pub struct DerivedFile {
     /// The number of rows in the file.
     pub rows: u64,
     /// The sizes of the file's long values.
-    #[serde(default, skip_serializing_if = "LongValueSizes::is_none")]
+    #[serde(default, skip_serializing_if = "LongValueSizes::is_empty")]
     pub long: LongValueSizes,
 }
 
@@ -156,7 +156,7 @@ pub struct DerivedManifest {
 impl Default for DerivedManifest {
     fn default() -> Self {
         Self {
-            projection: tables::projection(),
+            projection: tables::definition_hash(),
             begin: 0,
             aside: 0,
             parts: Vec::new(),
@@ -181,7 +181,7 @@ impl DerivedManifest {
         }
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_well_formed(&self) -> bool {
         let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
         let is_whole =
             |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
@@ -192,14 +192,14 @@ impl DerivedManifest {
 
     /// Returns this manifest if it fits records that start at lake index `first`, and an empty one
     /// otherwise.
-    pub(crate) fn of(self, first: u64) -> Self {
+    pub(crate) fn matching_or_empty(self, first: u64) -> Self {
         // Older records may have been deleted since, but none can have been added before the first.
         if self.begin <= first { self } else { Self { begin: first, ..Self::default() } }
     }
 
     /// Drops the parts derived from deleted records before lake index `first`, and returns their
     /// files.
-    pub(crate) fn forget(&mut self, first: u64) -> Vec<DerivedFile> {
+    pub(crate) fn drop_parts_before(&mut self, first: u64) -> Vec<DerivedFile> {
         if first <= self.begin {
             return Vec::new();
         }
@@ -233,18 +233,18 @@ pub struct SignedDerivedManifest {
 
 impl SignedDerivedManifest {
     /// Returns the bytes to sign.
-    fn bytes(derived: &DerivedManifest) -> serde_json::Result<Vec<u8>> {
+    fn bytes_to_sign(derived: &DerivedManifest) -> serde_json::Result<Vec<u8>> {
         Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
 
     /// Signs the manifest `derived` with `key`.
     pub fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
-        let signature = hex::encode(key.sign(&Self::bytes(&derived)?));
+        let signature = hex::encode(key.sign(&Self::bytes_to_sign(&derived)?));
         Ok(Self { derived, signature })
     }
 
-    fn is_by(&self, keys: &[PublicKey]) -> bool {
-        let (bytes, signature) = (Self::bytes(&self.derived), hex::decode(&self.signature));
+    fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
+        let (bytes, signature) = (Self::bytes_to_sign(&self.derived), hex::decode(&self.signature));
         let (Ok(bytes), Ok(signature)) = (bytes, signature) else { return false };
         keys.iter().any(|key| key.verifies(&bytes, &signature))
     }
@@ -252,7 +252,7 @@ impl SignedDerivedManifest {
 
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
-pub fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
+pub fn verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
     let path = lake.join(DIRECTORY).join(LIST);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
@@ -261,18 +261,18 @@ pub fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> 
     let said: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
     let is_other = |said: &serde_json::Value| {
-        said.get("projection").is_some_and(|said| *said != tables::projection())
+        said.get("projection").is_some_and(|said| *said != tables::definition_hash())
     };
     if is_other(&said) || said.get("derived").is_some_and(is_other) {
         return Ok(DerivedManifest::default());
     }
     let said: SignedDerivedManifest =
         serde_json::from_value(said).map_err(|error| error.to_string())?;
-    if !said.is_by(keys) {
+    if !said.is_signed_by(keys) {
         return Err("the lake's key did not sign it".to_owned());
     }
     let derived = said.derived;
-    if derived.is_sound() {
+    if derived.is_well_formed() {
         Ok(derived)
     } else {
         Err("its parts are inconsistent or out of order".to_owned())
@@ -280,8 +280,8 @@ pub fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> 
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
-pub fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
-    said(lake, &[key]).unwrap_or_else(|reason| {
+pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
+    verified_manifest(lake, &[key]).unwrap_or_else(|reason| {
         tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
         DerivedManifest::default()
     })
@@ -289,7 +289,7 @@ pub fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
 
 /// Returns the end index of the next step, which covers about `bytes` of records. Returns `None` if
 /// there are not enough records yet.
-fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
+fn next_step_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     let mut wanted = bytes;
     for file in files.iter().filter(|file| file.end() > from) {
         let all = file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(UNPACKED_TIMES));
@@ -307,7 +307,7 @@ fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
 /// are in microseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
 pub struct DeriveTimes {
-    pub(crate) begun: i64,
+    pub(crate) started_at: i64,
     pub(crate) now: i64,
 }
 
@@ -315,7 +315,7 @@ pub struct DeriveTimes {
 /// too long. Returns true if it derived any.
 ///
 /// Only the lake's own process may call this, and never concurrently.
-pub fn extend(
+pub fn derive_next_part(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     bytes: u64,
@@ -324,32 +324,34 @@ pub fn extend(
     derive: Deriver,
 ) -> Result<bool, StoreError> {
     let first = files.first().map_or(0, |file| file.first);
-    let mut derived = read(lake, key.public()).of(first);
+    let mut derived = manifest_or_empty(lake, key.public()).matching_or_empty(first);
     let directory = lake.join(DIRECTORY);
-    let mut replaced = derived.forget(first);
+    let mut replaced = derived.drop_parts_before(first);
     let from = derived.end();
-    let is_late = patience.is_some_and(|DeriveTimes { begun, now }| {
+    let is_late = patience.is_some_and(|DeriveTimes { started_at: begun, now }| {
         derived.parts.last().map_or(begun, |part| part.newest) < now.saturating_sub(WAIT_MAX_US)
     });
     let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
-    let Some(end) = next_end(files, from, bytes).or_else(all) else {
+    let Some(end) = next_step_end(files, from, bytes).or_else(all) else {
         if !replaced.is_empty() {
-            write_list(&directory, &derived, key)?;
-            remove_old(&directory, &derived, replaced)?;
+            write_manifest(&directory, &derived, key)?;
+            remove_stale_files(&directory, &derived, replaced)?;
         }
         return Ok(false);
     };
     let before = derived.open.pop();
     let records = match &before {
-        Some(open) => read_open(&directory, open)?,
+        Some(open) => read_open_records(&directory, open)?,
         None => Vec::new(),
     };
-    let open = OpenRecords { records, are_aside: derived.aside > 0 };
-    let DerivedRows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
+    let open = OpenRecords { records, has_set_aside: derived.aside > 0 };
+    let DerivedRows { parts, open, is_set_aside: is_aside, newest } =
+        derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
-    let put =
-        |(table, rows): (DerivedTable, RecordBatch)| Ok((table, put(&directory, table, rows)?));
+    let put = |(table, rows): (DerivedTable, RecordBatch)| {
+        Ok((table, write_batch(&directory, table, rows)?))
+    };
     let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
     derived.parts.push(DerivedPart {
         steps: vec![end],
@@ -365,14 +367,17 @@ pub fn extend(
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
     replaced.extend(merging::merge(&directory, &mut derived)?);
-    write_list(&directory, &derived, key)?;
-    remove_old(&directory, &derived, replaced)?;
+    write_manifest(&directory, &derived, key)?;
+    remove_stale_files(&directory, &derived, replaced)?;
     Ok(true)
 }
 
 /// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are
 /// rebuilt, because later parts depend on this file.
-fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>, StoreError> {
+fn read_open_records(
+    directory: &Path,
+    stored: &DerivedFile,
+) -> Result<Vec<RecordBatch>, StoreError> {
     let (path, list) = (directory.join(&stored.path), directory.join(LIST));
     let bytes = std::fs::read(&path).map_err(file_error(&path));
     let bytes = match bytes {
@@ -391,17 +396,17 @@ fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>,
 }
 
 /// Writes `rows` to a new file of `table` in `directory`. Removes the file on failure.
-pub fn put(
+pub fn write_batch(
     directory: &Path,
     table: DerivedTable,
     rows: RecordBatch,
 ) -> Result<DerivedFile, StoreError> {
     let (count, schema) = (rows.num_rows() as u64, rows.schema());
-    write(directory, table, count, schema, [Ok(rows)])
+    write_batches(directory, table, count, schema, [Ok(rows)])
 }
 
 /// Writes `parts`, `rows` rows in total, to a new file of a table. Removes the file on failure.
-fn write(
+fn write_batches(
     directory: &Path,
     table: DerivedTable,
     rows: u64,
@@ -410,8 +415,8 @@ fn write(
 ) -> Result<DerivedFile, StoreError> {
     let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
     let path = directory.join(&name);
-    match data_files::write_parts(&path, schema, rows, parts) {
-        Ok(WrittenFile { size_bytes, sha256, long, .. }) => {
+    match data_files::write_batches(&path, schema, rows, parts) {
+        Ok(WrittenFile { size_bytes, sha256, long_values: long, .. }) => {
             Ok(DerivedFile { path: name, size_bytes, sha256, rows, long })
         }
         Err(error) => {
@@ -424,7 +429,7 @@ fn write(
 
 /// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
 /// exist.
-pub fn write_list(
+pub fn write_manifest(
     directory: &Path,
     derived: &DerivedManifest,
     key: &SigningKey,
@@ -434,13 +439,13 @@ pub fn write_list(
         .and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
     // Make the files that it refers to durable first.
-    sync(directory)?;
+    sync_to_disk(directory)?;
     atomic_file::write(&path, &text, FileAccess::Shared).map_err(file_error(&path))
 }
 
 /// Deletes replaced files and leftovers of interrupted writes, once no query can still be reading
 /// them.
-fn remove_old(
+fn remove_stale_files(
     directory: &Path,
     derived: &DerivedManifest,
     replaced: Vec<DerivedFile>,
@@ -456,7 +461,7 @@ fn remove_old(
         file.set_modified(now).map_err(file_error(&path))?;
     }
     let kept = Duration::from_millis(MERGED_KEPT.0);
-    for path in unnamed(directory, derived)? {
+    for path in unreferenced_files(directory, derived)? {
         if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
             std::fs::remove_file(&path).map_err(file_error(&path))?;
         }
@@ -465,25 +470,29 @@ fn remove_old(
 }
 
 /// Returns the files that the manifest does not refer to.
-fn unnamed(directory: &Path, derived: &DerivedManifest) -> Result<Vec<PathBuf>, StoreError> {
+fn unreferenced_files(
+    directory: &Path,
+    derived: &DerivedManifest,
+) -> Result<Vec<PathBuf>, StoreError> {
     let files = derived.parts.iter().flat_map(DerivedPart::all_files).chain(&derived.open);
     let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
-    let mut names = crate::delta::log::names(directory).map_err(file_error(directory))?;
+    let mut names =
+        crate::delta::log::sorted_file_names(directory).map_err(file_error(directory))?;
     names.retain(|name| !named.contains(name.as_str()));
     Ok(names.iter().map(|name| directory.join(name)).collect())
 }
 
 /// Returns the records that were open where the derived tables begin.
-pub fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
-    let derived = read(lake, key);
+pub fn initial_open_records(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
+    let derived = manifest_or_empty(lake, key);
     let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
-    before.map_or(Ok(Vec::new()), |before| read_open(&lake.join(DIRECTORY), before))
+    before.map_or(Ok(Vec::new()), |before| read_open_records(&lake.join(DIRECTORY), before))
 }
 
 /// Deletes everything derived from the records at lake index `from` and later, including the files.
 /// There must be no concurrent readers.
-pub fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
-    let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
+pub fn truncate_from(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
+    let (directory, mut derived) = (lake.join(DIRECTORY), manifest_or_empty(lake, key.public()));
     let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
         (None, _) => {
@@ -497,13 +506,13 @@ pub fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
         }
         (Some(_), None) => {}
     }
-    write_list(&directory, &derived, key)?;
+    write_manifest(&directory, &derived, key)?;
     let remove = |path: &PathBuf| std::fs::remove_file(path).map_err(file_error(path));
-    unnamed(&directory, &derived)?.iter().try_for_each(remove)
+    unreferenced_files(&directory, &derived)?.iter().try_for_each(remove)
 }
 
 /// Runs a step on a low-priority thread, so that ingest and queries take precedence.
-fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
+fn run_at_low_priority<T: Send>(step: impl FnOnce() -> T + Send) -> T {
     let run = || {
         // On Linux this affects only the current thread. If it fails, the step runs at normal
         // priority.
@@ -516,7 +525,7 @@ fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
 
 /// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
 /// records.
-pub async fn keep_up(
+pub async fn derive_continuously(
     lake: Arc<LakeState>,
     key: Arc<SigningKey>,
     clock: Clock,
@@ -526,14 +535,20 @@ pub async fn keep_up(
     let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
-        let patience = DeriveTimes { begun, now: clock().0 };
+        let patience = DeriveTimes { started_at: begun, now: clock().0 };
         let next = move || {
-            let is_more =
-                extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
-            lake.derived(read(&lake.directory, key.public()).end());
+            let is_more = derive_next_part(
+                &lake.directory,
+                &lake.files(),
+                bytes,
+                Some(patience),
+                &key,
+                derive,
+            );
+            lake.set_derived_end(manifest_or_empty(&lake.directory, key.public()).end());
             is_more
         };
-        let error = match tokio::task::spawn_blocking(|| behind_others(next)).await {
+        let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
             Ok(Ok(is_more)) => {
                 (bytes, pause) = (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_EVERY });
                 continue;

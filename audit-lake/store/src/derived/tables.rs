@@ -58,7 +58,7 @@ pub const ACCESS_ORDER: &str = r#"
 ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation, tag, masked"#;
 
 /// Returns a hash of the column version and of all SQL that derives the tables.
-pub(super) fn projection() -> String {
+pub(super) fn definition_hash() -> String {
     let texts = [STATEMENTS, ACCESS, ACCESS_ORDER, SESSIONS, EVENTS, ENDED, OPEN, LATE];
     sha256(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
 }
@@ -69,7 +69,7 @@ pub struct OpenRecords {
     /// The open records, excluding those that were set aside.
     pub records: Vec<RecordBatch>,
     /// True if other open records were set aside. Their end records may still arrive.
-    pub are_aside: bool,
+    pub has_set_aside: bool,
 }
 
 /// The rows that a range of records adds to each table.
@@ -81,19 +81,19 @@ pub struct DerivedRows {
     pub open: RecordBatch,
     /// True if `open` is too large to reread in every step. It is then set aside, and the next step
     /// starts with no open records.
-    pub is_aside: bool,
+    pub is_set_aside: bool,
     /// The receive time of the newest record, in microseconds of Unix time.
     pub newest: i64,
 }
 
 /// Returns the schema as files store it: names and types only, all nullable.
-pub fn plain(schema: &Schema) -> SchemaRef {
+pub fn storage_schema(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter();
     let fields = fields.map(|field| Field::new(field.name(), field.data_type().clone(), true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
+/// Returns SQL that selects the open records. With `has_set_aside`, it also selects end records whose
 /// start is missing.
 pub fn open_records_sql(are_aside: bool) -> String {
     let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });

@@ -82,20 +82,20 @@ pub trait IngestPort: Send + Sync {
 pub struct QueuedAppend {
     source: String,
     /// The environment that the source serves, if known.
-    serves: Option<EnvironmentName>,
-    framed: Vec<ChainedRecord>,
+    environment: Option<EnvironmentName>,
+    records: Vec<ChainedRecord>,
     /// The longest that its commit may wait for other records.
-    patience: Duration,
+    max_delay: Duration,
     reply: oneshot::Sender<Result<AckedSeq, IngestError>>,
     /// Its share of the queue's size limit.
-    _room: OwnedSemaphorePermit,
+    _queue_permit: OwnedSemaphorePermit,
 }
 
 /// A handle to the writer that is cheap to clone. The writer stops when all handles are dropped.
 #[derive(Clone)]
 pub struct IngestHandle {
     appends: mpsc::Sender<QueuedAppend>,
-    room: Arc<Semaphore>,
+    queue_capacity: Arc<Semaphore>,
     shared: Arc<LakeState>,
 }
 
@@ -111,7 +111,7 @@ pub struct PendingCommit(oneshot::Receiver<Result<AckedSeq, IngestError>>);
 
 impl PendingCommit {
     /// Waits for the commit.
-    pub async fn committed(self) -> Result<AckedSeq, IngestError> {
+    pub async fn wait_for_commit(self) -> Result<AckedSeq, IngestError> {
         self.0.await.map_err(|_| IngestError::Stopping)?
     }
 }
@@ -130,19 +130,19 @@ impl IngestHandle {
         serves: Option<EnvironmentName>,
         framed: Vec<ChainedRecord>,
     ) -> Result<PendingCommit, IngestError> {
-        self.queue(source, serves, framed, Duration::MAX).await
+        self.enqueue(source, serves, framed, Duration::MAX).await
     }
 
     /// Queues records with a short commit delay, because a client is waiting for them.
-    pub async fn submit_soon(
+    pub async fn submit_urgent(
         &self,
         source: &str,
         framed: Vec<ChainedRecord>,
     ) -> Result<PendingCommit, IngestError> {
-        self.queue(source, None, framed, SOON).await
+        self.enqueue(source, None, framed, SOON).await
     }
 
-    async fn queue(
+    async fn enqueue(
         &self,
         source: &str,
         serves: Option<EnvironmentName>,
@@ -152,10 +152,17 @@ impl IngestHandle {
         let (reply, answer) = oneshot::channel();
         let bytes: usize = framed.iter().map(|frame| frame.bytes.len()).sum();
         let kib = u32::try_from(bytes / 1024).unwrap_or(u32::MAX).min(QUEUE_KIB_MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(kib).await;
+        let room = Arc::clone(&self.queue_capacity).acquire_many_owned(kib).await;
         let _room = room.map_err(|_| IngestError::Stopping)?;
         let source = source.to_owned();
-        let append = QueuedAppend { source, serves, framed, patience, reply, _room };
+        let append = QueuedAppend {
+            source,
+            environment: serves,
+            records: framed,
+            max_delay: patience,
+            reply,
+            _queue_permit: _room,
+        };
         self.appends.send(append).await.map_err(|_| IngestError::Stopping)?;
         Ok(PendingCommit(answer))
     }
@@ -168,7 +175,7 @@ impl IngestPort for IngestHandle {
         source: &str,
         framed: Vec<ChainedRecord>,
     ) -> Result<AckedSeq, IngestError> {
-        self.submit(source, None, framed).await?.committed().await
+        self.submit(source, None, framed).await?.wait_for_commit().await
     }
 
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError> {
@@ -187,22 +194,22 @@ struct ValidatedBatch {
 /// The size of the staged records' canonical bytes, in total and per source.
 #[derive(Default)]
 struct StagedBytes {
-    all: usize,
-    of_sources: HashMap<String, usize>,
+    total: usize,
+    by_source: HashMap<String, usize>,
     /// The largest size of any one source.
-    most: usize,
+    largest_source: usize,
 }
 
 impl StagedBytes {
     fn add(&mut self, source: &str, bytes: usize) {
-        let its = self.of_sources.entry(source.to_owned()).or_default();
+        let its = self.by_source.entry(source.to_owned()).or_default();
         *its += bytes;
-        self.most = self.most.max(*its);
-        self.all += bytes;
+        self.largest_source = self.largest_source.max(*its);
+        self.total += bytes;
     }
 
-    fn fill_a_commit(&self) -> bool {
-        self.all >= COMMIT_BYTES_MAX || self.most >= SOURCE_BYTES_MAX
+    fn has_reached_limit(&self) -> bool {
+        self.total >= COMMIT_BYTES_MAX || self.largest_source >= SOURCE_BYTES_MAX
     }
 }
 
@@ -210,16 +217,16 @@ impl StagedBytes {
 pub struct IngestWriter {
     table: RecordsTable,
     shared: Arc<LakeState>,
-    sealing: CheckpointWriter,
+    checkpoints: CheckpointWriter,
     clock: Clock,
-    cadence: CommitIntervals,
-    known: SourceCache,
-    merging: RewriteTask,
-    retiring: RetentionScheduler,
-    upkeep: Option<JoinHandle<()>>,
+    intervals: CommitIntervals,
+    sources: SourceCache,
+    rewrite: RewriteTask,
+    retention: RetentionScheduler,
+    maintenance: Option<JoinHandle<()>>,
     committed: LakePosition,
     /// The receive time of the last committed records.
-    received: Timestamp,
+    received_at: Timestamp,
     staged: LakePosition,
     rows: Vec<RecordRow>,
     rows_bytes: StagedBytes,
@@ -237,39 +244,50 @@ pub struct WriterParts {
     /// The state shared with the SQL sessions and the metrics.
     pub shared: Arc<LakeState>,
     /// The cached state of each source.
-    pub known: SourceCache,
+    pub sources: SourceCache,
     /// The writer of signed checkpoints.
-    pub sealing: CheckpointWriter,
+    pub checkpoints: CheckpointWriter,
     /// The source of the current time.
     pub clock: Clock,
     /// The intervals between commits and between checkpoints.
-    pub cadence: CommitIntervals,
+    pub intervals: CommitIntervals,
     /// The receive time of the last committed records.
-    pub received: Timestamp,
+    pub received_at: Timestamp,
     /// The scheduler of checks for expired records.
-    pub retiring: RetentionScheduler,
+    pub retention: RetentionScheduler,
 }
 
 /// Creates the ingest handle and the writer. The caller runs [`IngestWriter::run`] in a separate task.
-pub fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
-    let WriterParts { table, position, shared, known, sealing, clock, cadence, .. } = parts;
+pub fn create_writer(
+    parts: WriterParts,
+) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
+    let WriterParts {
+        table,
+        position,
+        shared,
+        sources: known,
+        checkpoints: sealing,
+        clock,
+        intervals: cadence,
+        ..
+    } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let room = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
-    let ingest = IngestHandle { appends, room, shared: Arc::clone(&shared) };
+    let ingest = IngestHandle { appends, queue_capacity: room, shared: Arc::clone(&shared) };
     let unsealed = shared.status().unsealed_records > 0;
     let writer = IngestWriter {
         table,
         shared,
-        sealing,
+        checkpoints: sealing,
         clock,
-        cadence,
-        known,
-        merging: RewriteTask::default(),
-        retiring: parts.retiring,
-        upkeep: None,
+        intervals: cadence,
+        sources: known,
+        rewrite: RewriteTask::default(),
+        retention: parts.retention,
+        maintenance: None,
         staged: position.clone(),
         committed: position,
-        received: parts.received,
+        received_at: parts.received_at,
         rows: Vec::new(),
         rows_bytes: StagedBytes::default(),
         waiting: Vec::new(),
@@ -280,7 +298,7 @@ pub fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::Receiver
 }
 
 /// Runs blocking disk I/O without stalling the other tasks on this thread.
-pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
+pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
@@ -288,7 +306,7 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Waits until `at`, or forever if it is `None`.
-async fn until(at: Option<Instant>) {
+async fn wait_for_deadline(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,
         None => std::future::pending().await,
@@ -298,35 +316,42 @@ async fn until(at: Option<Instant>) {
 impl IngestWriter {
     /// Runs until every [`IngestHandle`] is dropped, then commits and seals the remaining records.
     pub async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) -> Result<(), StoreError> {
-        self.let_go();
+        self.start_retention_if_due();
         loop {
             tokio::select! {
                 biased;
-                () = until(self.commit_at) => blocking(|| self.commit()),
-                () = until(self.checkpoint_at) => blocking(|| self.checkpoint_or_log()),
-                () = tokio::time::sleep(IDLE) => self.let_go(),
-                merged = self.merging.next() => blocking(|| self.merged(merged)),
+                () = wait_for_deadline(self.commit_at) => run_blocking(|| self.commit()),
+                () = wait_for_deadline(self.checkpoint_at) => run_blocking(|| self.checkpoint_or_log()),
+                () = tokio::time::sleep(IDLE) => self.start_retention_if_due(),
+                merged = self.rewrite.next_change() => run_blocking(|| self.on_rewrite_finished(merged)),
                 append = queue.recv() => match append {
-                    Some(append) => self.receive(append),
+                    Some(append) => self.handle_append(append),
                     None => break,
                 },
             }
         }
-        blocking(|| self.commit());
-        let merged = self.merging.finish().await;
-        if let Some(upkeep) = self.upkeep.take() {
+        run_blocking(|| self.commit());
+        let merged = self.rewrite.finish().await;
+        if let Some(upkeep) = self.maintenance.take() {
             // The task logs its own errors.
             let _ended = upkeep.await;
         }
-        blocking(|| {
-            self.put_in_place(merged);
-            self.checkpoint()
+        run_blocking(|| {
+            self.commit_rewrite(merged);
+            self.write_checkpoint()
         })
     }
 
-    fn receive(&mut self, append: QueuedAppend) {
-        let QueuedAppend { source, serves, framed, patience, reply, _room } = append;
-        match self.take(&source, serves, framed) {
+    fn handle_append(&mut self, append: QueuedAppend) {
+        let QueuedAppend {
+            source,
+            environment: serves,
+            records: framed,
+            max_delay: patience,
+            reply,
+            _queue_permit: _room,
+        } = append;
+        match self.validate_and_stage(&source, serves, framed) {
             Err(error) => {
                 tracing::warn!(%source, %error, "batch refused");
                 // A sender that went away will ship again.
@@ -336,34 +361,34 @@ impl IngestWriter {
         }
         if self.rows.is_empty() {
             // Nothing new: all of it is committed already.
-            self.answer(&Ok(()));
-        } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes.fill_a_commit() {
-            blocking(|| self.commit());
+            self.reply_to_waiters(&Ok(()));
+        } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes.has_reached_limit() {
+            run_blocking(|| self.commit());
         } else {
-            let due = Instant::now() + self.cadence.commit.min(patience);
+            let due = Instant::now() + self.intervals.commit.min(patience);
             self.commit_at = Some(self.commit_at.map_or(due, |at| at.min(due)));
         }
         self.shared.set_pending(self.rows.len());
     }
 
     /// Validates a whole batch, then stages all of it (L1).
-    fn take(
+    fn validate_and_stage(
         &mut self,
         source: &str,
         serves: Option<EnvironmentName>,
         framed: Vec<ChainedRecord>,
     ) -> Result<AckedSeq, IngestError> {
         if self.table.is_in_doubt() {
-            let settled = blocking(|| self.settle());
+            let settled = run_blocking(|| self.resolve_in_doubt());
             settled.inspect_err(|error| tracing::error!(%error, "commit failed again"))?;
         }
-        record_validation::check_streams(&self.staged.heads, source)?;
-        self.check_known(source, &framed)?;
-        let batch = self.read(source, framed)?;
+        record_validation::check_stream_limit(&self.staged.heads, source)?;
+        self.check_duplicates_match(source, &framed)?;
+        let batch = self.validate_new_records(source, framed)?;
         if let Some(serves) = serves {
             self.check_environment(source, &serves, &batch.records)?;
         }
-        Ok(self.stage(source, batch))
+        Ok(self.stage_batch(source, batch))
     }
 
     /// C6: checks that an edge writes only for the environment that it serves. Environments that it
@@ -377,7 +402,7 @@ impl IngestWriter {
     ) -> Result<(), IngestError> {
         let foreign = |record: &&Record| {
             let said = record.body.environment().filter(|said| *said != serves.as_str());
-            said.is_some_and(|said| !self.known.has_served(source, said))
+            said.is_some_and(|said| !self.sources.has_served(source, said))
         };
         match records.iter().find(foreign) {
             None => Ok(()),
@@ -392,14 +417,18 @@ impl IngestWriter {
 
     /// Checks that re-shipped records equal the stored ones. Acknowledging a different record would
     /// lose it (L1).
-    fn check_known(&self, source: &str, framed: &[ChainedRecord]) -> Result<(), IngestError> {
+    fn check_duplicates_match(
+        &self,
+        source: &str,
+        framed: &[ChainedRecord],
+    ) -> Result<(), IngestError> {
         let head = self.staged.heads.get(source).copied().unwrap_or_default();
         // The last duplicate's chain hash covers all earlier records.
         let Some(last) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
             return Ok(());
         };
         let there = Some(head).filter(|head| head.seq == last.seq).map(|head| head.chain);
-        match there.or_else(|| self.known.chain_at(source, last.seq)) {
+        match there.or_else(|| self.sources.chain_at(source, last.seq)) {
             Some(there) if there == last.chain => Ok(()),
             Some(there) => Err(IngestError::Forked {
                 source_name: source.to_owned(),
@@ -416,7 +445,7 @@ impl IngestWriter {
     }
 
     /// Drops the records that the lake already has, and validates the rest.
-    fn read(
+    fn validate_new_records(
         &self,
         source: &str,
         framed: Vec<ChainedRecord>,
@@ -425,17 +454,17 @@ impl IngestWriter {
         let known = head.seq;
         let before = framed.len();
         let fresh: Vec<ChainedRecord> = framed.into_iter().filter(|f| f.seq > known).collect();
-        self.shared.dropped_duplicates((before - fresh.len()) as u64);
+        self.shared.count_duplicates((before - fresh.len()) as u64);
         let mut records = Vec::with_capacity(fresh.len());
         for frame in &fresh {
             head.accept(frame.as_ref())
                 .map_err(|error| IngestError::Chain { source_name: source.to_owned(), error })?;
-            records.push(record_validation::decode(source, frame)?);
+            records.push(record_validation::decode_and_validate(source, frame)?);
         }
         Ok(ValidatedBatch { head, fresh, records })
     }
 
-    fn stage(&mut self, source: &str, batch: ValidatedBatch) -> AckedSeq {
+    fn stage_batch(&mut self, source: &str, batch: ValidatedBatch) -> AckedSeq {
         let ValidatedBatch { head, fresh, records } = batch;
         if !fresh.is_empty() {
             self.staged.heads.insert(source.to_owned(), head);
@@ -443,14 +472,14 @@ impl IngestWriter {
         if !source.starts_with(LAKE_PREFIX)
             && let Some(newest) = records.iter().map(|record| record.at).max()
         {
-            self.retiring.calendar().hear(newest);
+            self.retention.clock_mut().observe_source_time(newest);
         }
         self.rows_bytes.add(source, fresh.iter().map(|frame| frame.bytes.len()).sum());
         for (frame, record) in fresh.into_iter().zip(&records) {
             let index = self.staged.frontier.size();
             self.staged.frontier.push(merkle::leaf(&frame.bytes));
             let at = ChainState { seq: frame.seq, chain: frame.chain };
-            self.known.note(source, at, record.body.environment());
+            self.sources.add_record(source, at, record.body.environment());
             self.rows.push(RecordRow::new(index, record, frame.bytes, &frame.chain.0));
         }
         head.seq
@@ -461,61 +490,61 @@ impl IngestWriter {
         if self.rows.is_empty() {
             return;
         }
-        let result = self.write();
+        let result = self.write_staged_rows();
         self.shared.set_pending(0);
         if let Err(error) = &result {
             tracing::error!(%error, "commit failed");
             self.staged = self.committed.clone();
-            self.known.back_to(&self.committed.heads);
+            self.sources.roll_back_to(&self.committed.heads);
         }
-        self.answer(&result.map_err(IngestError::from));
-        self.tidy_up();
+        self.reply_to_waiters(&result.map_err(IngestError::from));
+        self.start_maintenance();
     }
 
-    fn write(&mut self) -> Result<(), StoreError> {
+    fn write_staged_rows(&mut self) -> Result<(), StoreError> {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
-        let now = self.retiring.calendar().received((self.clock)());
-        if now.0.abs_diff(self.received.0) > CLOCK_SET_US {
+        let now = self.retention.clock_mut().receive_time((self.clock)());
+        if now.0.abs_diff(self.received_at.0) > CLOCK_SET_US {
             // A checkpoint's time is the receive time of its last records, and must be valid for
             // all that it seals.
-            self.checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
+            self.write_checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
         }
-        self.received = now;
-        rows.iter_mut().for_each(|row| row.received_at = Some(self.received.0));
-        let added = self.table.put(self.committed.frontier.size(), &rows)?;
+        self.received_at = now;
+        rows.iter_mut().for_each(|row| row.received_at = Some(self.received_at.0));
+        let added = self.table.write_data_file(self.committed.frontier.size(), &rows)?;
         let before = &self.committed.heads;
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
-        let (position, served) = (self.staged.clone(), self.known.to_say().clone());
-        self.change(TableChange::Append { added, position, sources, served })?;
-        self.known.said();
+        let (position, served) = (self.staged.clone(), self.sources.unrecorded().clone());
+        self.commit_change(TableChange::Append { added, position, sources, served })?;
+        self.sources.mark_recorded();
         Ok(())
     }
 
     /// Commits a change and publishes it. A failed commit may still have taken effect, so the table
     /// is checked.
-    fn change(&mut self, change: TableChange) -> Result<(), StoreError> {
-        self.settle()?;
+    fn commit_change(&mut self, change: TableChange) -> Result<(), StoreError> {
+        self.resolve_in_doubt()?;
         match self.table.commit(change, self.shared.checkpoint_number(), (self.clock)()) {
             Ok(change) => {
-                self.show(&change);
+                self.publish_change(&change);
                 Ok(())
             }
             Err(error) => {
-                self.shared.commit_failed();
-                if self.settle()? { Ok(()) } else { Err(error) }
+                self.shared.count_failed_commit();
+                if self.resolve_in_doubt()? { Ok(()) } else { Err(error) }
             }
         }
     }
 
     /// Resolves a commit whose outcome is unknown, and returns true if it took effect. Ingest is
     /// blocked until this succeeds.
-    fn settle(&mut self) -> Result<bool, StoreError> {
-        let happened = self.table.settle()?;
+    fn resolve_in_doubt(&mut self) -> Result<bool, StoreError> {
+        let happened = self.table.resolve_in_doubt()?;
         if let Some(change) = &happened {
-            self.show(change);
+            self.publish_change(change);
             if matches!(change, TableChange::Append { .. }) {
                 // Nothing has been staged since.
                 self.staged = self.committed.clone();
@@ -524,77 +553,77 @@ impl IngestWriter {
         Ok(happened.is_some())
     }
 
-    fn show(&mut self, change: &TableChange) {
-        self.shared.show(change);
+    fn publish_change(&mut self, change: &TableChange) {
+        self.shared.publish_change(change);
         if let TableChange::Append { position, .. } = change {
             self.committed.clone_from(position);
-            let checkpoint_at = Instant::now() + self.cadence.checkpoint;
+            let checkpoint_at = Instant::now() + self.intervals.checkpoint;
             self.checkpoint_at.get_or_insert(checkpoint_at);
         }
     }
 
     /// Starts background retention, compaction and snapshots, which keep queries and startup fast.
-    fn tidy_up(&mut self) {
-        self.let_go();
-        self.merging.begin(self.table.directory(), &self.shared.files());
-        if self.upkeep.as_ref().is_none_or(JoinHandle::is_finished)
-            && let Some(log) = self.table.next_snapshot()
+    fn start_maintenance(&mut self) {
+        self.start_retention_if_due();
+        self.rewrite.start_merge_if_due(self.table.directory(), &self.shared.files());
+        if self.maintenance.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Some(log) = self.table.take_due_snapshot()
         {
             let (table, now) = (self.table.directory().to_owned(), (self.clock)());
-            self.upkeep =
+            self.maintenance =
                 Some(tokio::task::spawn_blocking(move || log_maintenance::run(&table, &log, now)));
         }
     }
 
     /// Starts deleting expired records, if that is due.
-    fn let_go(&mut self) {
+    fn start_retention_if_due(&mut self) {
         let at = (self.clock)();
-        if self.merging.is_idle()
-            && let Some((before, rule)) = self.retiring.due(at)
+        if self.rewrite.is_idle()
+            && let Some((before, rule)) = self.retention.cutoff_if_due(at)
         {
-            self.merging.retire(RetentionJob {
+            self.rewrite.start_retention(RetentionJob {
                 table: self.table.directory().to_owned(),
                 files: self.shared.files(),
-                begin: self.table.begin(),
-                before,
+                start_position: self.table.start_position(),
+                cutoff: before,
                 rule,
-                lake: self.sealing.lake.clone(),
+                lake: self.checkpoints.lake.clone(),
                 at,
-                key: Arc::clone(&self.sealing.key),
+                key: Arc::clone(&self.checkpoints.key),
             });
         }
     }
 
-    fn merged(&mut self, change: Option<TableChange>) {
-        self.put_in_place(change);
-        self.tidy_up();
+    fn on_rewrite_finished(&mut self, change: Option<TableChange>) {
+        self.commit_rewrite(change);
+        self.start_maintenance();
     }
 
     /// Commits the result of a background merge or retention run.
-    fn put_in_place(&mut self, merged: Option<TableChange>) {
+    fn commit_rewrite(&mut self, merged: Option<TableChange>) {
         if let Some(change) = merged
-            && let Err(error) = self.change(change)
+            && let Err(error) = self.commit_change(change)
         {
             tracing::error!(%error, "a merged file could not be committed");
-            self.merging.give_up();
+            self.rewrite.skip_failed_merge();
         }
     }
 
-    fn answer(&mut self, result: &Result<(), IngestError>) {
+    fn reply_to_waiters(&mut self, result: &Result<(), IngestError>) {
         for (reply, seq) in self.waiting.drain(..) {
             let _gone = reply.send(result.clone().map(|()| seq));
         }
     }
 
     fn checkpoint_or_log(&mut self) {
-        if let Err(error) = self.checkpoint() {
+        if let Err(error) = self.write_checkpoint() {
             tracing::error!(%error, "checkpoint failed");
-            self.checkpoint_at = Some(Instant::now() + self.cadence.checkpoint);
+            self.checkpoint_at = Some(Instant::now() + self.intervals.checkpoint);
         }
     }
 
-    fn checkpoint(&mut self) -> Result<(), StoreError> {
+    fn write_checkpoint(&mut self) -> Result<(), StoreError> {
         self.checkpoint_at = None;
-        self.sealing.seal(&self.shared, &self.committed, self.received)
+        self.checkpoints.seal(&self.shared, &self.committed, self.received_at)
     }
 }

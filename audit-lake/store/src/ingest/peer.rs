@@ -13,7 +13,7 @@ pub const LAKE_PREFIX: &str = "lake:";
 
 /// Returns a peer's source name: an edge's name, or `control-plane:ID`. Returns `None` if the peer
 /// may not ship records.
-pub fn source_of(peer: &PeerIdentity) -> Option<String> {
+pub fn source_name(peer: &PeerIdentity) -> Option<String> {
     match peer.role {
         PeerRole::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
         PeerRole::ControlPlane => Some(format!("{CONTROL_PLANE_PREFIX}{}", peer.name)),
@@ -49,7 +49,7 @@ pub enum ShipRefusal {
 
 /// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
 /// enrolled: only the holder of the CA key can issue their certificates.
-pub fn may_ship(
+pub fn check_may_ship(
     config: &EdgeConfig,
     peer: &PeerIdentity,
     key: &[u8; 32],
@@ -80,11 +80,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_taken_from_who_is_enrolled() {
+    fn shipping_requires_enrolment_with_the_matching_key() {
         let edge = |name: &str| PeerIdentity { role: PeerRole::Edge, name: name.to_owned() };
         let mut config = EdgeConfig::default();
-        let may =
-            |config: &EdgeConfig, name: &str, key: u8| may_ship(config, &edge(name), &[key; 32]);
+        let may = |config: &EdgeConfig, name: &str, key: u8| {
+            check_may_ship(config, &edge(name), &[key; 32])
+        };
         assert_eq!(may(&config, "a", 1), Err(ShipRefusal::NoConfiguration));
         config.epoch = Epoch(1);
         assert_eq!(may(&config, "a", 1), Ok(()), "an earlier control plane");
@@ -96,12 +97,12 @@ mod tests {
         assert_eq!(may(&config, "b", 2), Ok(()), "from before names had keys");
         assert_eq!(may(&config, "c", 1), Err(ShipRefusal::NotEnrolled("c".into())), "removed");
         let control_plane = PeerIdentity { role: PeerRole::ControlPlane, name: "1".into() };
-        assert_eq!(may_ship(&config, &control_plane, &[9; 32]), Ok(()));
+        assert_eq!(check_may_ship(&config, &control_plane, &[9; 32]), Ok(()));
     }
 
     #[test]
-    fn each_identity_has_one_source_name() {
-        let source = |uri: &str| source_of(&PeerIdentity::parse(uri).expect("an identity"));
+    fn only_edges_and_control_planes_get_a_source_name() {
+        let source = |uri: &str| source_name(&PeerIdentity::parse(uri).expect("an identity"));
         assert_eq!(source("writ://edge/edge-1").as_deref(), Some("edge-1"));
         assert_eq!(source("writ://control-plane/1").as_deref(), Some("control-plane:1"));
         for uri in ["writ://lake/l", "writ://edge/control-plane:1", "writ://edge/lake:l"] {
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_ships_their_own_streams_and_no_others() {
+    fn peer_may_ship_only_its_own_streams() {
         for said in ["edge-1", "edge-1#2"] {
             assert!(may_ship_as("edge-1", said), "{said}");
             assert!(!may_ship_as("edge-2", said), "{said}");

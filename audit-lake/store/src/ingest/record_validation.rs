@@ -16,7 +16,7 @@ const LONE_STREAMS_MAX: usize = 256;
 
 /// Fails if `source` would exceed its node's limit of unnumbered streams. Every stream appears in
 /// all later checkpoints, so their number must be bounded. `heads` holds the existing streams.
-pub(crate) fn check_streams(
+pub(crate) fn check_stream_limit(
     heads: &BTreeMap<String, ChainState>,
     source: &str,
 ) -> Result<(), IngestError> {
@@ -33,7 +33,10 @@ pub(crate) fn check_streams(
 
 /// Decodes a shipped record, and checks that it is complete, matches its frame, and is of a kind
 /// that `source` may send.
-pub(crate) fn decode(source: &str, frame: &ChainedRecord) -> Result<Record, IngestError> {
+pub(crate) fn decode_and_validate(
+    source: &str,
+    frame: &ChainedRecord,
+) -> Result<Record, IngestError> {
     let record = Record::decode(&frame.bytes).map_err(|error| IngestError::Malformed {
         source_name: source.to_owned(),
         seq: frame.seq,
@@ -73,11 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_makes_so_many_streams_and_no_more() {
+    fn unnumbered_streams_are_limited_per_node() {
         let name = |node: &str, n: usize| format!("{node}#{n:016x}");
         let heads = (0..LONE_STREAMS_MAX).map(|n| (name("edge-1", n), ChainState::default()));
         let heads: BTreeMap<String, ChainState> = heads.collect();
-        let check = |source: &str| check_streams(&heads, source);
+        let check = |source: &str| check_stream_limit(&heads, source);
         check(&name("edge-1", 999)).expect_err("one too many");
         assert_eq!(check(&name("edge-1", 7)), Ok(()), "it is there");
         assert_eq!(check(&name("edge-10", 999)), Ok(()), "another node");

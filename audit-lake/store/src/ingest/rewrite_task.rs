@@ -22,7 +22,7 @@ pub(crate) struct RewriteTask {
     /// The lake index after the last record that is being merged.
     end: u64,
     /// Files before this lake index are not merged: their merge failed, and would fail again.
-    from: u64,
+    mergeable_from: u64,
 }
 
 impl RewriteTask {
@@ -32,29 +32,29 @@ impl RewriteTask {
     }
 
     /// Starts deleting expired records. No other task may be running.
-    pub(crate) fn retire(&mut self, old: RetentionJob) {
-        self.task = Some(tokio::task::spawn_blocking(move || old.retire()));
+    pub(crate) fn start_retention(&mut self, old: RetentionJob) {
+        self.task = Some(tokio::task::spawn_blocking(move || old.prepare_deletion()));
     }
 
     /// Starts the next merge of `files` in the table's `directory`, if one is due and no task is
     /// running.
-    pub(crate) fn begin(&mut self, directory: &Path, files: &[DataFile]) {
+    pub(crate) fn start_merge_if_due(&mut self, directory: &Path, files: &[DataFile]) {
         if self.task.is_some() {
             return;
         }
-        let from = files.partition_point(|file| file.first < self.from);
+        let from = files.partition_point(|file| file.first < self.mergeable_from);
         let Some(run) = files.get(from..).and_then(next_merge) else { return };
-        if has_room(directory, run) {
+        if has_disk_space(directory, run) {
             self.end = run.last().map_or(0, DataFile::end);
             let (directory, run) = (directory.to_owned(), run.to_vec());
-            let merge = move || merge(&directory, run).map(Some);
+            let merge = move || merge_files(&directory, run).map(Some);
             self.task = Some(tokio::task::spawn_blocking(merge));
         }
     }
 
     /// Waits for the running task, or forever if there is none. Returns the change to commit, or
     /// `None` if the task failed or had nothing to do.
-    pub(crate) async fn next(&mut self) -> Option<TableChange> {
+    pub(crate) async fn next_change(&mut self) -> Option<TableChange> {
         if self.task.is_none() {
             std::future::pending::<()>().await;
         }
@@ -71,21 +71,21 @@ impl RewriteTask {
             Err(error) => error.to_string(),
         };
         tracing::error!(%error, "files could not be merged or removed; they stay as they are");
-        self.give_up();
+        self.skip_failed_merge();
         None
     }
 
     /// Excludes the files of the last merge, and all earlier files, from future merges.
-    pub(crate) fn give_up(&mut self) {
-        self.from = self.end;
+    pub(crate) fn skip_failed_merge(&mut self) {
+        self.mergeable_from = self.end;
     }
 }
 
-fn merge(directory: &Path, run: Vec<DataFile>) -> Result<TableChange, StoreError> {
+fn merge_files(directory: &Path, run: Vec<DataFile>) -> Result<TableChange, StoreError> {
     Ok(TableChange::Merge { added: data_files::merge(directory, &run)?, replaced: run })
 }
 
-fn has_room(directory: &Path, run: &[DataFile]) -> bool {
+fn has_disk_space(directory: &Path, run: &[DataFile]) -> bool {
     let needed: u64 = run.iter().map(|file| file.size_bytes).sum();
     has_free(directory, needed * TIMES_ROOM)
 }

@@ -24,7 +24,7 @@ struct CachedSource {
 pub struct SourceCache {
     sources: HashMap<String, CachedSource>,
     /// The environments that no commit has recorded yet.
-    unsaid: SourceEnvironments,
+    unrecorded: SourceEnvironments,
 }
 
 impl SourceCache {
@@ -34,27 +34,32 @@ impl SourceCache {
             |(name, environments)| (name, CachedSource { environments, ..CachedSource::default() });
         Self {
             sources: served.into_iter().map(source).collect(),
-            unsaid: SourceEnvironments::new(),
+            unrecorded: SourceEnvironments::new(),
         }
     }
 
     /// Creates a cache from environments that no commit has recorded yet.
-    pub fn unsaid(served: SourceEnvironments) -> Self {
-        Self { unsaid: served.clone(), ..Self::new(served) }
+    pub fn from_unrecorded(served: SourceEnvironments) -> Self {
+        Self { unrecorded: served.clone(), ..Self::new(served) }
     }
 
     /// Returns the environments that the next commit must record.
-    pub(crate) fn to_say(&self) -> &SourceEnvironments {
-        &self.unsaid
+    pub(crate) fn unrecorded(&self) -> &SourceEnvironments {
+        &self.unrecorded
     }
 
     /// Notes that a commit has recorded the pending environments.
-    pub(crate) fn said(&mut self) {
-        self.unsaid.clear();
+    pub(crate) fn mark_recorded(&mut self) {
+        self.unrecorded.clear();
     }
 
     /// Adds the next record of a source.
-    pub(crate) fn note(&mut self, source: &str, record: ChainState, environment: Option<&str>) {
+    pub(crate) fn add_record(
+        &mut self,
+        source: &str,
+        record: ChainState,
+        environment: Option<&str>,
+    ) {
         if !self.sources.contains_key(source) {
             self.sources.insert(source.to_owned(), CachedSource::default());
         }
@@ -67,7 +72,7 @@ impl SourceCache {
             && !known.environments.contains(environment)
         {
             known.environments.insert(environment.to_owned());
-            let unsaid = self.unsaid.entry(source.to_owned()).or_default();
+            let unsaid = self.unrecorded.entry(source.to_owned()).or_default();
             unsaid.insert(environment.to_owned());
         }
     }
@@ -85,7 +90,7 @@ impl SourceCache {
     }
 
     /// Forgets the records after `heads`, whose commit failed.
-    pub(crate) fn back_to(&mut self, heads: &BTreeMap<String, ChainState>) {
+    pub(crate) fn roll_back_to(&mut self, heads: &BTreeMap<String, ChainState>) {
         for (source, known) in &mut self.sources {
             let last = heads.get(source).map_or(0, |head| head.seq);
             known.recent.truncate(known.recent.partition_point(|record| record.seq <= last));
@@ -97,26 +102,29 @@ impl SourceCache {
 mod tests {
     use super::*;
 
-    fn record(seq: u64) -> ChainState {
+    fn chain_state(seq: u64) -> ChainState {
         let mut chain = [0; 32];
         chain[..8].copy_from_slice(&seq.to_be_bytes());
         ChainState { seq, chain: ChainHash(chain) }
     }
 
     #[test]
-    fn the_last_records_are_known_and_what_failed_is_forgotten() {
+    fn cache_keeps_recent_chain_hashes_and_rolls_back_failed_commits() {
         let served = SourceEnvironments::from([("edge-1".to_owned(), ["prod".to_owned()].into())]);
         let mut known = SourceCache::new(served);
         for seq in 1..=5_000 {
-            known.note("edge-1", record(seq), Some("dev"));
+            known.add_record("edge-1", chain_state(seq), Some("dev"));
         }
         let chain = |known: &SourceCache, seq| known.chain_at("edge-1", seq);
-        assert_eq!(chain(&known, 5_000), Some(record(5_000).chain));
+        assert_eq!(chain(&known, 5_000), Some(chain_state(5_000).chain));
         assert_eq!((chain(&known, 2), chain(&known, 5_001)), (None, None));
         assert!(["prod", "dev"].iter().all(|served| known.has_served("edge-1", served)));
         assert!(!known.has_served("edge-1", "test") && !known.has_served("edge-2", "prod"));
-        assert_eq!(known.to_say(), &[("edge-1".to_owned(), ["dev".to_owned()].into())].into());
-        known.back_to(&[("edge-1".to_owned(), record(4_990))].into());
-        assert_eq!((chain(&known, 4_991), chain(&known, 4_990)), (None, Some(record(4_990).chain)));
+        assert_eq!(known.unrecorded(), &[("edge-1".to_owned(), ["dev".to_owned()].into())].into());
+        known.roll_back_to(&[("edge-1".to_owned(), chain_state(4_990))].into());
+        assert_eq!(
+            (chain(&known, 4_991), chain(&known, 4_990)),
+            (None, Some(chain_state(4_990).chain))
+        );
     }
 }

@@ -92,15 +92,15 @@ const LATER: &[(u32, &str, ColumnAccessor)] = &[
     (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
 ];
 
-fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
+fn added_columns(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
     let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
     LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
 
 /// Returns the number of columns in files of this version.
-pub fn count_of(version: u32) -> usize {
+pub fn column_count(version: u32) -> usize {
     // The nested column is in neither list.
-    COLUMNS.len() + 1 + later(version).count()
+    COLUMNS.len() + 1 + added_columns(version).count()
 }
 
 fn access_fields() -> Fields {
@@ -130,7 +130,7 @@ impl ColumnAccessor {
         }
     }
 
-    fn array(&self, rows: &[RecordRow]) -> ArrayRef {
+    fn build_array(&self, rows: &[RecordRow]) -> ArrayRef {
         match self {
             Self::Text(get) => Arc::new(rows.iter().map(get).collect::<StringArray>()),
             Self::Integer(get) => Arc::new(rows.iter().map(get).collect::<Int64Array>()),
@@ -147,30 +147,31 @@ impl ColumnAccessor {
 /// The schema of the `records` table.
 #[must_use]
 pub fn schema() -> SchemaRef {
-    schema_of(VERSION)
+    schema_for_version(VERSION)
 }
 
 /// The schema of files of this version.
 #[must_use]
-pub fn schema_of(version: u32) -> SchemaRef {
+pub fn schema_for_version(version: u32) -> SchemaRef {
     let field = |name: &str, column: &ColumnAccessor| Field::new(name, column.data_type(), true);
     let mut fields: Vec<Field> = COLUMNS.iter().map(|(name, column)| field(name, column)).collect();
     fields.push(Field::new(ACCESS_COLUMN, DataType::List(Arc::new(access_item())), true));
-    fields.extend(later(version).map(|(name, column)| field(name, column)));
+    fields.extend(added_columns(version).map(|(name, column)| field(name, column)));
     Arc::new(Schema::new(fields))
 }
 
 /// The rows as one batch of [`schema`].
-pub fn batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
-    batch_of(VERSION, rows)
+pub fn to_batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
+    to_batch_for_version(VERSION, rows)
 }
 
-/// The rows as one batch of [`schema_of`] this version.
-pub fn batch_of(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
-    let mut arrays: Vec<ArrayRef> = COLUMNS.iter().map(|(_, column)| column.array(rows)).collect();
+/// The rows as one batch of [`schema_for_version`] this version.
+pub fn to_batch_for_version(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
+    let mut arrays: Vec<ArrayRef> =
+        COLUMNS.iter().map(|(_, column)| column.build_array(rows)).collect();
     arrays.push(access_array(rows));
-    arrays.extend(later(version).map(|(_, column)| column.array(rows)));
-    RecordBatch::try_new(schema_of(version), arrays)
+    arrays.extend(added_columns(version).map(|(_, column)| column.build_array(rows)));
+    RecordBatch::try_new(schema_for_version(version), arrays)
 }
 
 fn access_array(rows: &[RecordRow]) -> ArrayRef {

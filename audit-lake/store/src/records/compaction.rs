@@ -30,7 +30,7 @@ struct FileSizes {
 }
 
 impl FileSizes {
-    fn of(file: &DataFile) -> Self {
+    fn from_file(file: &DataFile) -> Self {
         // Files of earlier versions stay as they are.
         let is_of_today = file.schema == columns::VERSION;
         let record_bytes = file.record_bytes.filter(|_| is_of_today);
@@ -39,7 +39,7 @@ impl FileSizes {
     }
 
     /// Returns how full a file of this size is, in percent.
-    fn percent(self) -> u64 {
+    fn percent_full(self) -> u64 {
         let of = |size: u64, max: u64| size.saturating_mul(100) / max;
         of(self.bytes, MERGED_BYTES_MAX).max(of(self.record_bytes, MERGED_RECORD_BYTES_MAX))
     }
@@ -54,26 +54,32 @@ impl AddAssign for FileSizes {
 
 /// Returns the trailing `files` to merge next, or `None` if no merge is worthwhile yet.
 pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
-    let open = files.iter().rev().take_while(|file| FileSizes::of(file).percent() < FULL_PERCENT);
-    let levels = open.map(DataFile::level).max()?;
-    (0..=levels).find_map(|level| run(files, level))
+    let open = files
+        .iter()
+        .rev()
+        .take_while(|file| FileSizes::from_file(file).percent_full() < FULL_PERCENT);
+    let levels = open.map(DataFile::compaction_level).max()?;
+    (0..=levels).find_map(|level| mergeable_tail(files, level))
 }
 
 /// Returns the trailing files up to `level`, if enough of them are of exactly that level or
 /// together they fill a file.
-fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
+fn mergeable_tail(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
     let (mut size, mut same, mut is_due) = (FileSizes::default(), 0, false);
     let mut from = files.len();
     for file in files.iter().rev() {
-        let this = FileSizes::of(file);
+        let this = FileSizes::from_file(file);
         size += this;
-        if file.level() > level || this.percent() >= FULL_PERCENT || size.percent() > 100 {
+        if file.compaction_level() > level
+            || this.percent_full() >= FULL_PERCENT
+            || size.percent_full() > 100
+        {
             break;
         }
         from -= 1;
-        same += usize::from(file.level() == level);
+        same += usize::from(file.compaction_level() == level);
         // Include smaller files before them, which would otherwise never be merged.
-        is_due |= same >= MERGE_FILES || size.percent() >= DUE_PERCENT;
+        is_due |= same >= MERGE_FILES || size.percent_full() >= DUE_PERCENT;
     }
     files.get(from..).filter(|_| is_due)
 }
@@ -87,7 +93,7 @@ mod tests {
 
     /// Simulates commits, each a record count and a record size, at a compression ratio of
     /// `packed_times`. Returns the files and the write amplification.
-    fn commits(
+    fn simulate_commits(
         commits: impl Iterator<Item = (u64, u64)>,
         packed_times: u64,
     ) -> (Vec<DataFile>, f64) {
@@ -112,7 +118,7 @@ mod tests {
                 assert!(run.len() > 1, "{run:?}");
                 let all = run.iter().map(bytes).sum();
                 let merged = file(run[0].first, run.iter().map(|file| file.count).sum(), all);
-                assert!(FileSizes::of(&merged).percent() <= 100, "{merged:?}");
+                assert!(FileSizes::from_file(&merged).percent_full() <= 100, "{merged:?}");
                 written += all;
                 files.truncate(files.len() - run.len());
                 files.push(merged);
@@ -123,7 +129,7 @@ mod tests {
     }
 
     /// Numbers that look random and are the same each time.
-    fn any(seed: u64) -> impl Iterator<Item = u64> {
+    fn pseudo_random(seed: u64) -> impl Iterator<Item = u64> {
         std::iter::successors(Some(seed), |n| {
             Some(n.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407))
         })
@@ -132,27 +138,28 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_written_a_few_times_and_is_a_few_files() {
+    fn day_of_commits_has_low_write_amplification_and_few_files() {
         // Five statements a second, three commits a second.
-        let day = any(1).take(260_000).map(|n| (1 + n % 6, 300 + n % 500));
-        let (files, times) = commits(day, 5);
+        let day = pseudo_random(1).take(260_000).map(|n| (1 + n % 6, 300 + n % 500));
+        let (files, times) = simulate_commits(day, 5);
         assert!(times <= 6.0, "each byte was written {times} times");
         assert!(files.len() <= 60, "{} files", files.len());
     }
 
     #[test]
-    fn a_file_that_is_nearly_full_is_not_written_again_for_the_footers_of_small_ones() {
-        let (files, times) = commits(std::iter::repeat_n((2, 250), 1_000_000), 3);
+    fn tiny_commits_do_not_keep_rewriting_a_nearly_full_file() {
+        let (files, times) = simulate_commits(std::iter::repeat_n((2, 250), 1_000_000), 3);
         assert!(times <= 6.0, "each byte was written {times} times");
         assert!(files.len() <= 80, "{} files", files.len());
     }
 
     #[test]
-    fn statements_of_any_size_make_files_that_fit_into_memory() {
+    fn huge_statements_keep_file_count_and_write_amplification_bounded() {
         // A program writes a megabyte into each of its statements while others go on as usual.
-        let mixed =
-            any(2).take(30_000).map(|n| if n % 7 == 0 { (16, 1_000_000) } else { (2, 400) });
-        let (files, times) = commits(mixed, 5);
+        let mixed = pseudo_random(2)
+            .take(30_000)
+            .map(|n| if n % 7 == 0 { (16, 1_000_000) } else { (2, 400) });
+        let (files, times) = simulate_commits(mixed, 5);
         assert!(times <= 6.0, "each byte was written {times} times");
         let records: u64 = files.iter().filter_map(|file| file.record_bytes).sum();
         let least = usize::try_from(records / MERGED_RECORD_BYTES_MAX).expect("small");
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_earlier_versions_stay_as_they_are() {
+    fn files_of_earlier_versions_are_not_merged() {
         let files = |record_bytes, schema| {
             let file = |first| DataFile {
                 first,

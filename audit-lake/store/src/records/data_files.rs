@@ -17,10 +17,10 @@ use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use sha2::{Digest, Sha256};
 
 use crate::delta::log::CommittedFile;
-use crate::delta::table::{DataFile, file_error, sync};
+use crate::delta::table::{DataFile, file_error, sync_to_disk};
 use crate::error::StoreError;
 use crate::records::columns;
-use crate::records::empty_strings::with_addresses;
+use crate::records::empty_strings::pad_empty_buffers;
 use crate::records::value_sizes::LongValueSizes;
 use crate::records::write_throttle::ThrottledFile;
 
@@ -70,7 +70,9 @@ pub fn write(
     (first, count): (u64, u64),
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<CommittedFile, StoreError> {
-    listed(directory, (first, count), |path| write_parts(path, columns::schema(), count, parts))
+    create_data_file(directory, (first, count), |path| {
+        write_batches(path, columns::schema(), count, parts)
+    })
 }
 
 /// Writes the records of the adjacent files `run` to a new, uncommitted file.
@@ -78,16 +80,18 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     let records =
         (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
     let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
-    let Some(groups) = CopyableRowGroups::of(&paths)? else {
+    let Some(groups) = CopyableRowGroups::from_files(&paths)? else {
         return write(directory, records, read(directory, run));
     };
     let long =
-        run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::and);
+        run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::combine);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
-    listed(directory, records, |path| Ok(WrittenFile { long, record_bytes, ..groups.copy(path)? }))
+    create_data_file(directory, records, |path| {
+        Ok(WrittenFile { long_values: long, record_bytes, ..groups.copy_to_file(path)? })
+    })
 }
 
-fn listed(
+fn create_data_file(
     directory: &Path,
     (first, count): (u64, u64),
     write: impl FnOnce(&Path) -> Result<WrittenFile, StoreError>,
@@ -95,11 +99,11 @@ fn listed(
     let name = file_name(first, count);
     let path = directory.join(&name);
     let written = write(&path).and_then(|written| {
-        sync(directory)?;
+        sync_to_disk(directory)?;
         Ok(written)
     });
     match written {
-        Ok(WrittenFile { sha256, size_bytes, record_bytes, long }) => {
+        Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values: long }) => {
             let record_bytes = Some(record_bytes);
             let schema = columns::VERSION;
             let file =
@@ -118,13 +122,13 @@ fn listed(
 pub(crate) struct WrittenFile {
     pub(crate) sha256: String,
     pub(crate) size_bytes: u64,
-    pub(crate) long: LongValueSizes,
+    pub(crate) long_values: LongValueSizes,
     record_bytes: u64,
 }
 
 /// Returns the Parquet writer properties. They disable encodings and statistics on columns that
 /// cannot benefit.
-fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
+fn writer_properties(is_few: bool) -> Result<WriterProperties, StoreError> {
     let mut all = WriterProperties::builder().set_statistics_enabled(EnabledStatistics::Chunk);
     all = match is_few {
         true => all.set_dictionary_enabled(false),
@@ -156,36 +160,39 @@ impl HashingWriter {
         Ok(WrittenFile {
             sha256,
             size_bytes: self.bytes,
-            long: LongValueSizes::default(),
+            long_values: LongValueSizes::default(),
             record_bytes: 0,
         })
     }
 }
 
 /// Writes `parts`, `rows` rows in total, to a new file. An error may leave a partial file.
-pub(crate) fn write_parts(
+pub(crate) fn write_batches(
     path: &Path,
     schema: SchemaRef,
     rows: u64,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<WrittenFile, StoreError> {
     let mut parts = parts.into_iter().peekable();
-    let is_long = |part: &RecordBatch| !LongValueSizes::of(part).is_none();
+    let is_long = |part: &RecordBatch| !LongValueSizes::from_batch(part).is_empty();
     let is_few =
         rows < FEW_ROWS && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
-    let mut writer =
-        ArrowWriter::try_new(HashingWriter::create(path)?, schema, Some(properties(is_few)?))?;
+    let mut writer = ArrowWriter::try_new(
+        HashingWriter::create(path)?,
+        schema,
+        Some(writer_properties(is_few)?),
+    )?;
     let (mut record_bytes, mut long) = (0, LongValueSizes::default());
     for part in parts {
         let part = part?;
-        record_bytes += bytes_of_records(&part);
-        long = long.and(LongValueSizes::of(&part));
-        writer.write(&with_addresses(&part)?)?;
+        record_bytes += total_record_bytes(&part);
+        long = long.combine(LongValueSizes::from_batch(&part));
+        writer.write(&pad_empty_buffers(&part)?)?;
         if writer.memory_size() > GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
-    Ok(WrittenFile { long, record_bytes, ..writer.into_inner()?.finish(path)? })
+    Ok(WrittenFile { long_values: long, record_bytes, ..writer.into_inner()?.finish(path)? })
 }
 
 /// The row groups of files with the same schema that are large enough to be copied without
@@ -193,7 +200,7 @@ pub(crate) fn write_parts(
 struct CopyableRowGroups(Vec<(File, ArrowReaderMetadata)>);
 
 impl CopyableRowGroups {
-    fn of(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
+    fn from_files(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
         let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
         for path in paths {
             let file = File::open(path).map_err(file_error(path))?;
@@ -215,7 +222,7 @@ impl CopyableRowGroups {
     }
 
     /// Copies the row groups into one new file without decoding them.
-    fn copy(&self, path: &Path) -> Result<WrittenFile, StoreError> {
+    fn copy_to_file(&self, path: &Path) -> Result<WrittenFile, StoreError> {
         let writer = ArrowWriter::try_new(HashingWriter::create(path)?, columns::schema(), None)?;
         let (mut writer, _) = writer.into_serialized_writer()?;
         for (file, footer) in &self.0 {
@@ -240,7 +247,7 @@ impl CopyableRowGroups {
 }
 
 /// Returns the total length of the canonical bytes of a batch's records.
-pub fn bytes_of_records(batch: &RecordBatch) -> u64 {
+pub fn total_record_bytes(batch: &RecordBatch) -> u64 {
     let records = batch.column_by_name(columns::RECORD_COLUMN);
     let records = records.and_then(|records| records.as_any().downcast_ref::<BinaryArray>());
     let lengths = |records: &BinaryArray| {
@@ -259,7 +266,7 @@ pub fn read<'a>(
         let path = directory.join(&file.path);
         let parts = File::open(&path).map_err(file_error(&path)).and_then(|opened| {
             let reader = ParquetRecordBatchReaderBuilder::try_new(opened)?;
-            Ok(reader.with_batch_size(part_records(file)).build()?)
+            Ok(reader.with_batch_size(read_batch_size(file)).build()?)
         });
         let (parts, error) = match parts {
             Ok(parts) => (Some(parts), None),
@@ -270,10 +277,10 @@ pub fn read<'a>(
 }
 
 /// Returns the batch size for reading a file, in records.
-pub fn part_records(file: &DataFile) -> usize {
+pub fn read_batch_size(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
-    usize::try_from(records).unwrap_or(1).min(file.long.rows_at_once())
+    usize::try_from(records).unwrap_or(1).min(file.long.max_batch_rows())
 }
 
 /// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
@@ -296,10 +303,10 @@ mod tests {
     use crate::records::row::RecordRow;
 
     #[test]
-    fn a_file_that_cannot_be_finished_is_gone() {
+    fn failed_write_removes_the_partial_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let rows = [RecordRow { record: vec![7; 100], ..RecordRow::default() }];
-        let part = || Ok(columns::batch(&rows).expect("a batch"));
+        let part = || Ok(columns::to_batch(&rows).expect("a batch"));
         let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
         let full = || Err(StoreError::State("the disk is full".to_owned()));
         write(directory.path(), (0, 2), [part(), full()]).expect_err("full");
@@ -314,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn large_files_are_merged_as_they_are_and_small_ones_become_one_group() {
+    fn merge_copies_large_row_groups_and_combines_small_ones() {
         let directory = tempfile::tempdir().expect("a directory");
         for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
             let row = |lake_index| {
@@ -323,15 +330,15 @@ mod tests {
             };
             let rows: Vec<RecordRow> = (0..300).map(row).collect();
             let file = |(number, rows): (u64, &[RecordRow])| {
-                let part = columns::batch(rows).map_err(StoreError::from);
+                let part = columns::to_batch(rows).map_err(StoreError::from);
                 write(directory.path(), (number * 100, 100), [part]).expect("written").file
             };
             let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
             let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");
-            let all = columns::batch(&rows).expect("a batch");
+            let all = columns::to_batch(&rows).expect("a batch");
             assert_eq!(
                 (file.long, file.record_bytes),
-                (LongValueSizes::of(&all), Some(300 * record_bytes))
+                (LongValueSizes::from_batch(&all), Some(300 * record_bytes))
             );
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
             assert_eq!(

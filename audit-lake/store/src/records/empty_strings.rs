@@ -10,7 +10,7 @@ use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 
 /// Returns the same rows, with a one-byte unused buffer behind each all-empty string column.
-pub fn with_addresses(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub fn pad_empty_buffers(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let column = |column: &ArrayRef| -> Result<ArrayRef, ArrowError> {
         let Some(texts) = column.as_string_opt::<i32>().filter(|texts| texts.values().is_empty())
         else {

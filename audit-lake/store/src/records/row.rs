@@ -43,7 +43,7 @@ pub struct RecordRow {
     pub seq: i64,
     /// The record's time according to its source, in microseconds since the Unix epoch.
     pub at: i64,
-    /// The record's kind, such as `intent` or `outcome`.
+    /// The record's kind, such as `fill_intent` or `fill_outcome`.
     pub kind: &'static str,
     /// The source's chain hash after this record.
     pub chain: [u8; 32],
@@ -152,21 +152,21 @@ const TIMES: RangeInclusive<i64> = 0..=9_214_646_399_999_999;
 const COUNT_MAX: i64 = 1 << 50;
 
 /// Clamps a time to the stored range.
-fn time(at: Timestamp) -> i64 {
+fn clamp_time(at: Timestamp) -> i64 {
     at.0.clamp(*TIMES.start(), *TIMES.end())
 }
 
 /// Clamps a count to the stored range.
-fn count(value: u64) -> i64 {
-    bigint(value).min(COUNT_MAX)
+fn clamp_count(value: u64) -> i64 {
+    to_bigint(value).min(COUNT_MAX)
 }
 
 /// A number as SQL's bigint; saturates.
-pub fn bigint(value: u64) -> i64 {
+pub fn to_bigint(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-fn started(body: &SourceStarted, is_first: bool) -> String {
+fn describe_start(body: &SourceStarted, is_first: bool) -> String {
     let how = match (is_first, body.clean) {
         (true, _) => "for the first time",
         (false, true) => "after an orderly stop",
@@ -175,7 +175,7 @@ fn started(body: &SourceStarted, is_first: bool) -> String {
     format!("writ {} started {how}", body.version)
 }
 
-fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
+fn comma_separated<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
     let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     Some(texts.join(","))
 }
@@ -186,10 +186,10 @@ impl RecordRow {
     #[must_use]
     pub fn new(lake_index: u64, record: &Record, bytes: Vec<u8>, chain: &[u8; 32]) -> Self {
         let mut row = Self {
-            lake_index: bigint(lake_index),
+            lake_index: to_bigint(lake_index),
             source: record.source.clone(),
-            seq: bigint(record.seq),
-            at: time(record.at),
+            seq: to_bigint(record.seq),
+            at: clamp_time(record.at),
             kind: record.body.kind(),
             chain: *chain,
             record: bytes,
@@ -198,58 +198,58 @@ impl RecordRow {
         match &record.body {
             RecordBody::SourceStarted(body) => {
                 row.environment = Some(body.environment.clone());
-                row.reason = Some(started(body, record.seq == 1));
+                row.reason = Some(describe_start(body, record.seq == 1));
             }
             RecordBody::Gap(body) => row.reason = Some(body.to_string()),
-            RecordBody::SessionOpened(body) => row.session_opened(body),
-            RecordBody::SessionClosed(body) => row.session_closed(body),
-            RecordBody::ConnectionRefused(body) => row.connection_refused(body),
-            RecordBody::Intent(body) => row.intent(body),
-            RecordBody::Outcome(body) => row.outcome(body),
-            RecordBody::ControlEvent(body) => row.control_event(body),
-            RecordBody::Question(body) => row.question(body),
+            RecordBody::SessionOpened(body) => row.fill_session_opened(body),
+            RecordBody::SessionClosed(body) => row.fill_session_closed(body),
+            RecordBody::ConnectionRefused(body) => row.fill_connection_refused(body),
+            RecordBody::Intent(body) => row.fill_intent(body),
+            RecordBody::Outcome(body) => row.fill_outcome(body),
+            RecordBody::ControlEvent(body) => row.fill_control_event(body),
+            RecordBody::Question(body) => row.fill_lake_query(body),
             RecordBody::Retention(body) => row.reason = Some(body.to_string()),
-            RecordBody::Facts(body) => row.facts(body),
-            RecordBody::ServerSessions(body) => row.server(&body.place, body),
-            RecordBody::ServerRoles(body) => row.server(&body.place, body),
+            RecordBody::Facts(body) => row.fill_facts(body),
+            RecordBody::ServerSessions(body) => row.fill_server_event(&body.place, body),
+            RecordBody::ServerRoles(body) => row.fill_server_event(&body.place, body),
         }
         row
     }
 
     /// Returns the row as earlier versions wrote it, because their files are not rewritten. They
     /// clamped no times or counts, and described every first start as following a crash.
-    pub(crate) fn unbounded(&self) -> Self {
+    pub(crate) fn to_legacy_row(&self) -> Self {
         let mut row = self.clone();
         let Ok(record) = Record::decode(&self.record) else { return row };
         row.at = record.at.0;
         match record.body {
-            RecordBody::SourceStarted(body) => row.reason = Some(started(&body, false)),
+            RecordBody::SourceStarted(body) => row.reason = Some(describe_start(&body, false)),
             RecordBody::SessionClosed(body) => {
-                row.statements = Some(bigint(body.statements));
-                row.duration_us = Some(bigint(body.duration_us));
+                row.statements = Some(to_bigint(body.statements));
+                row.duration_us = Some(to_bigint(body.duration_us));
             }
             RecordBody::Outcome(body) => {
-                row.rows = Some(bigint(body.rows));
-                row.bytes = Some(bigint(body.bytes_out));
-                row.duration_us = Some(bigint(body.duration_us));
+                row.rows = Some(to_bigint(body.rows));
+                row.bytes = Some(to_bigint(body.bytes_out));
+                row.duration_us = Some(to_bigint(body.duration_us));
             }
             _ => {}
         }
         row
     }
 
-    fn server(&mut self, place: &ServerDatabase, said: &impl ToString) {
+    fn fill_server_event(&mut self, place: &ServerDatabase, said: &impl ToString) {
         self.database_name = Some(place.database.to_string());
         self.environment = Some(place.environment.to_string());
         self.reason = Some(said.to_string());
     }
 
-    fn principal(&mut self, principal: &PrincipalId) {
+    fn fill_principal(&mut self, principal: &PrincipalId) {
         self.principal = Some(principal.to_string());
         self.principal_kind = Some(principal.kind().as_str());
     }
 
-    fn session(&mut self, profile: &SessionProfile) {
+    fn fill_session(&mut self, profile: &SessionProfile) {
         let SessionProfile {
             session,
             principal,
@@ -263,9 +263,9 @@ impl RecordRow {
         } = profile;
         self.delegation_id = delegation.as_ref().map(|it| it.id.to_string());
         self.purpose = delegation.as_ref().map(|it| it.purpose.clone());
-        self.principal(principal);
+        self.fill_principal(principal);
         self.session_id = Some(session.to_string());
-        self.on_behalf_of = list(on_behalf_of);
+        self.on_behalf_of = comma_separated(on_behalf_of);
         self.client_address = Some(client_address.clone());
         self.application_name = Some(application_name.clone());
         self.database_name = Some(database.to_string());
@@ -273,23 +273,23 @@ impl RecordRow {
         self.database_role = Some(database_role.clone());
     }
 
-    fn session_opened(&mut self, body: &SessionOpened) {
+    fn fill_session_opened(&mut self, body: &SessionOpened) {
         let SessionOpened { session, authentication, tls, epoch, controls: _ } = body;
-        self.session(session);
+        self.fill_session(session);
         self.authentication = Some(authentication.clone());
         self.tls = Some(*tls);
-        self.epoch = Some(bigint(epoch.0));
+        self.epoch = Some(to_bigint(epoch.0));
     }
 
-    fn session_closed(&mut self, body: &SessionClosed) {
+    fn fill_session_closed(&mut self, body: &SessionClosed) {
         let SessionClosed { session, reason, statements, duration_us } = body;
         self.session_id = Some(session.to_string());
         self.reason = Some(reason.clone());
-        self.statements = Some(count(*statements));
-        self.duration_us = Some(count(*duration_us));
+        self.statements = Some(clamp_count(*statements));
+        self.duration_us = Some(clamp_count(*duration_us));
     }
 
-    fn connection_refused(&mut self, body: &ConnectionRefused) {
+    fn fill_connection_refused(&mut self, body: &ConnectionRefused) {
         let ConnectionRefused { client_address, user, database, sqlstate, reason } = body;
         self.client_address = Some(client_address.clone());
         // The user is unauthenticated, so it must not look like a principal.
@@ -299,29 +299,29 @@ impl RecordRow {
         self.reason = Some(reason.clone());
     }
 
-    fn intent(&mut self, body: &Intent) {
+    fn fill_intent(&mut self, body: &Intent) {
         let Intent { statement, session, profile, protocol, effect, approval, binds, inputs } =
             body;
-        self.session(session);
+        self.fill_session(session);
         self.statement_id = Some(statement.to_string());
         self.protocol = Some(protocol.as_str());
         self.effect = Some(effect.as_str());
         self.approval_id = approval.as_ref().map(ToString::to_string);
-        self.bind_values = bind_text(binds);
-        self.profile(profile);
+        self.bind_values = format_bind_values(binds);
+        self.fill_statement_profile(profile);
         if let Some(inputs) = inputs {
             self.facts = Some(hex::encode(inputs.facts.0));
-            self.rows_expected = inputs.rows_expected.map(count);
+            self.rows_expected = inputs.rows_expected.map(clamp_count);
         }
     }
 
-    fn facts(&mut self, body: &RecordedFacts) {
+    fn fill_facts(&mut self, body: &RecordedFacts) {
         self.facts = Some(hex::encode(body.digest().0));
         // Serializing strings and numbers cannot fail.
         self.payload = serde_json::to_string(body).ok();
     }
 
-    fn profile(&mut self, profile: &StatementProfile) {
+    fn fill_statement_profile(&mut self, profile: &StatementProfile) {
         let StatementProfile {
             text,
             kinds,
@@ -336,40 +336,40 @@ impl RecordRow {
             masked_columns,
             rewritten,
         } = profile;
-        self.statement_text = Some(text_value(text));
-        self.statement_kinds = list(kinds.iter().map(|kind| kind.as_str()));
+        self.statement_text = Some(text_or_placeholder(text));
+        self.statement_kinds = comma_separated(kinds.iter().map(|kind| kind.as_str()));
         self.relations_read = relation_list(reads);
         self.relations_written = relation_list(writes);
-        self.functions = list(functions);
+        self.functions = comma_separated(functions);
         let opaque = opaque.iter().map(|part| format!("{}({})", part.reason, part.detail));
-        self.opaque = list(opaque);
+        self.opaque = comma_separated(opaque);
         self.decision = Some(decision.as_str());
-        self.rules = list(rules);
+        self.rules = comma_separated(rules);
         self.reason = Some(reason.clone());
-        self.epoch = Some(bigint(epoch.0));
-        self.masked_columns = list(masked_columns);
+        self.epoch = Some(to_bigint(epoch.0));
+        self.masked_columns = comma_separated(masked_columns);
         self.rewritten = Some(*rewritten);
         let mut access = Vec::new();
-        reads.iter().for_each(|relation| accesses(relation, "read", &mut access));
-        writes.iter().for_each(|relation| accesses(relation, "write", &mut access));
+        reads.iter().for_each(|relation| push_column_accesses(relation, "read", &mut access));
+        writes.iter().for_each(|relation| push_column_accesses(relation, "write", &mut access));
         self.access = Some(access);
     }
 
-    fn outcome(&mut self, body: &Outcome) {
+    fn fill_outcome(&mut self, body: &Outcome) {
         let Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag } =
             body;
         self.statement_id = Some(statement.to_string());
         self.sqlstate.clone_from(sqlstate);
-        self.rows = Some(count(*rows));
-        self.bytes = Some(count(*bytes_out));
-        self.duration_us = Some(count(*duration_us));
+        self.rows = Some(clamp_count(*rows));
+        self.bytes = Some(clamp_count(*bytes_out));
+        self.duration_us = Some(clamp_count(*duration_us));
         self.cancelled = Some(*cancelled);
         self.command_tag = Some(command_tag.clone());
     }
 
-    fn control_event(&mut self, body: &ControlEvent) {
+    fn fill_control_event(&mut self, body: &ControlEvent) {
         let ControlEvent { event_seq, kind, actor, payload, hash } = body;
-        self.event_seq = Some(bigint(*event_seq));
+        self.event_seq = Some(to_bigint(*event_seq));
         self.event_kind = Some(kind.clone());
         self.actor = Some(actor.clone());
         self.payload = Some(payload.clone());
@@ -377,27 +377,28 @@ impl RecordRow {
         if kind.starts_with(APPROVAL_EVENTS)
             && let Ok(payload) = serde_json::from_str::<Value>(payload)
         {
-            self.approval_event(&payload);
+            self.fill_approval_event(&payload);
         }
     }
 
-    fn question(&mut self, body: &LakeQuery) {
+    fn fill_lake_query(&mut self, body: &LakeQuery) {
         let LakeQuery { principal, on_behalf_of, client_address, application_name, text, binds } =
             body;
-        self.principal(principal);
-        self.on_behalf_of = list(on_behalf_of);
+        self.fill_principal(principal);
+        self.on_behalf_of = comma_separated(on_behalf_of);
         self.client_address = Some(client_address.clone());
         self.application_name = Some(application_name.clone());
-        self.statement_text = Some(text_value(text));
-        self.bind_values = bind_text(binds);
+        self.statement_text = Some(text_or_placeholder(text));
+        self.bind_values = format_bind_values(binds);
     }
 
     /// Extracts the request or vote from an approval event. Missing fields stay empty; the payload
     /// column has everything.
-    fn approval_event(&mut self, payload: &Value) {
+    fn fill_approval_event(&mut self, payload: &Value) {
         let text = |path: &str| payload.pointer(path).and_then(Value::as_str).map(str::to_owned);
-        let texts =
-            |path: &str| list(payload.pointer(path)?.as_array()?.iter().filter_map(Value::as_str));
+        let texts = |path: &str| {
+            comma_separated(payload.pointer(path)?.as_array()?.iter().filter_map(Value::as_str))
+        };
         self.approval_id = text("/id");
         self.reason =
             text("/reason").or_else(|| text("/vote/reason")).or_else(|| text("/request/reason"));
@@ -428,10 +429,16 @@ impl RecordRow {
 const APPROVAL_EVENTS: &str = "approval_";
 
 fn relation_list(relations: &[RelationUse]) -> Option<String> {
-    list(relations.iter().map(|relation| format!("{}.{}", relation.schema, relation.relation)))
+    comma_separated(
+        relations.iter().map(|relation| format!("{}.{}", relation.schema, relation.relation)),
+    )
 }
 
-fn accesses(relation: &RelationUse, operation: &'static str, out: &mut Vec<ColumnAccessRow>) {
+fn push_column_accesses(
+    relation: &RelationUse,
+    operation: &'static str,
+    out: &mut Vec<ColumnAccessRow>,
+) {
     let access = |column_name: &str, tag: Option<String>, masked: bool| ColumnAccessRow {
         schema_name: relation.schema.clone(),
         relation_name: relation.relation.clone(),
@@ -449,7 +456,7 @@ fn accesses(relation: &RelationUse, operation: &'static str, out: &mut Vec<Colum
     }
 }
 
-fn text_value(text: &TextValue) -> String {
+fn text_or_placeholder(text: &TextValue) -> String {
     match text {
         TextValue::Clear(text) => text.clone(),
         TextValue::Redacted => "(redacted)".to_owned(),
@@ -460,7 +467,7 @@ fn text_value(text: &TextValue) -> String {
     }
 }
 
-fn bind_text(binds: &BindValues) -> Option<String> {
+fn format_bind_values(binds: &BindValues) -> Option<String> {
     match binds {
         BindValues::None => None,
         BindValues::Clear(values) => {

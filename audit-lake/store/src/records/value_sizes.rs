@@ -23,7 +23,7 @@ pub struct LongValueSizes {
 }
 
 impl LongValueSizes {
-    pub(crate) fn of(batch: &RecordBatch) -> Self {
+    pub(crate) fn from_batch(batch: &RecordBatch) -> Self {
         let offsets = batch.columns().iter().filter_map(|column| {
             let texts = column.as_string_opt::<i32>().map(|texts| texts.offsets());
             texts.or_else(|| column.as_binary_opt::<i32>().map(|bytes| bytes.offsets()))
@@ -32,26 +32,26 @@ impl LongValueSizes {
         lengths
             .filter(|bytes| *bytes > SHORT_BYTES_MAX)
             .map(|bytes| Self { bytes, most: bytes })
-            .fold(Self::default(), Self::and)
+            .fold(Self::default(), Self::combine)
     }
 
     /// Combines these sizes with those of other rows.
-    pub fn and(self, other: Self) -> Self {
+    pub fn combine(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
     }
 
     /// Returns the total size of the long values, in bytes.
-    pub fn bytes(self) -> u64 {
+    pub fn total_bytes(self) -> u64 {
         self.bytes
     }
 
     /// Returns true if no long values are recorded.
-    pub fn is_none(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Returns the largest batch size that is safe for any subset of the rows.
-    pub fn rows_at_once(self) -> usize {
+    pub fn max_batch_rows(self) -> usize {
         let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
         rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
     }
@@ -78,21 +78,28 @@ mod tests {
     use super::*;
     use crate::records::row::RecordRow;
 
-    fn of(lengths: &[usize]) -> LongValueSizes {
+    fn sizes_from_lengths(lengths: &[usize]) -> LongValueSizes {
         let row = |bytes: &usize| RecordRow { record: vec![7; *bytes], ..RecordRow::default() };
-        LongValueSizes::of(
-            &crate::records::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>())
+        LongValueSizes::from_batch(
+            &crate::records::columns::to_batch(&lengths.iter().map(row).collect::<Vec<_>>())
                 .expect("a batch"),
         )
     }
 
     #[test]
-    fn few_rows_are_taken_at_once_only_where_many_are_long() {
+    fn batch_size_shrinks_only_when_long_values_do_not_fit() {
         const MIB: usize = 1024 * 1024;
-        assert!(of(&[4_096; 3_000]).is_none());
-        assert_eq!(of(&[10, MIB, MIB, 10]).rows_at_once(), usize::MAX, "all of them fit");
-        let many = of(&[MIB; 5]).and(of(&[MIB / 2; 8]));
-        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (2, 1));
+        assert!(sizes_from_lengths(&[4_096; 3_000]).is_empty());
+        assert_eq!(
+            sizes_from_lengths(&[10, MIB, MIB, 10]).max_batch_rows(),
+            usize::MAX,
+            "all of them fit"
+        );
+        let many = sizes_from_lengths(&[MIB; 5]).combine(sizes_from_lengths(&[MIB / 2; 8]));
+        assert_eq!(
+            (many.max_batch_rows(), sizes_from_lengths(&[9 * MIB]).max_batch_rows()),
+            (2, 1)
+        );
         assert_eq!(many.to_string().parse(), Ok(many));
     }
 }

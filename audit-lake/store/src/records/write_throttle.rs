@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_file_goes_to_the_disk_while_it_is_written() {
+    fn throttled_file_bounds_dirty_bytes_while_writing() {
         let bytes = vec![7; 5 * DIRTY_BYTES_MAX];
         let file = |at: &Path| File::create_new(at.join("large")).expect("a file");
         assert!(is_bounded(DIRTY_BYTES_MAX, |at| {

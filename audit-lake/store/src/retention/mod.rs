@@ -42,13 +42,13 @@ pub struct RetentionConfig {
 
 impl RetentionConfig {
     /// Returns the rule as it is written to the audit record.
-    pub fn as_recorded(&self) -> RetentionRule {
+    pub fn to_recorded_rule(&self) -> RetentionRule {
         RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
     }
 
     /// Returns the cutoff time and a description of the rule, given a time `past` that has
     /// certainly passed. Returns `None` if nothing may be deleted.
-    fn due(&self, past: Timestamp) -> Option<(Timestamp, String)> {
+    fn cutoff(&self, past: Timestamp) -> Option<(Timestamp, String)> {
         let days = self.days.filter(|_| self.legal_hold.is_none())?;
         let kept_us = i64::from(days).saturating_mul(DAY_US);
         Some((Timestamp(past.0.saturating_sub(kept_us)), format!("records stay for {days} days")))
@@ -59,31 +59,31 @@ impl RetentionConfig {
 #[derive(Debug)]
 pub struct RetentionScheduler {
     rule: RetentionConfig,
-    calendar: RetentionClock,
+    clock: RetentionClock,
     uptime: Uptime,
     /// The process uptime at the last check.
-    looked: Option<Duration>,
+    last_check: Option<Duration>,
 }
 
 impl RetentionScheduler {
     /// Creates a scheduler that applies `rule`. The first check is due immediately.
     pub fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
-        Self { rule, calendar, uptime, looked: None }
+        Self { rule, clock: calendar, uptime, last_check: None }
     }
 
     /// Returns the retention clock.
-    pub(crate) fn calendar(&mut self) -> &mut RetentionClock {
-        &mut self.calendar
+    pub(crate) fn clock_mut(&mut self) -> &mut RetentionClock {
+        &mut self.clock
     }
 
     /// Returns the cutoff time and a description of the rule, if a check is due.
-    pub(crate) fn due(&mut self, now: Timestamp) -> Option<(Timestamp, String)> {
+    pub(crate) fn cutoff_if_due(&mut self, now: Timestamp) -> Option<(Timestamp, String)> {
         let uptime = self.uptime.now();
-        if self.looked.is_some_and(|looked| uptime.saturating_sub(looked) < LOOK_EVERY) {
+        if self.last_check.is_some_and(|looked| uptime.saturating_sub(looked) < LOOK_EVERY) {
             return None;
         }
-        self.looked = Some(uptime);
-        self.rule.due(self.calendar.advance(uptime, now))
+        self.last_check = Some(uptime);
+        self.rule.cutoff(self.clock.advance(uptime, now))
     }
 }
 
@@ -93,9 +93,9 @@ pub(crate) struct RetentionJob {
     pub(crate) table: PathBuf,
     pub(crate) files: Arc<Vec<DataFile>>,
     /// The lake's position at its first retained record.
-    pub(crate) begin: LakePosition,
+    pub(crate) start_position: LakePosition,
     /// The cutoff time: earlier records are deleted under `rule`.
-    pub(crate) before: Timestamp,
+    pub(crate) cutoff: Timestamp,
     pub(crate) rule: String,
     pub(crate) lake: String,
     pub(crate) at: Timestamp,
@@ -105,11 +105,11 @@ pub(crate) struct RetentionJob {
 impl RetentionJob {
     /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
     /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
-    pub(crate) fn retire(self) -> Result<Option<TableChange>, StoreError> {
+    pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
-        let parts = derived::read(lake, self.key.public()).parts;
+        let parts = derived::manifest_or_empty(lake, self.key.public()).parts;
         let ends =
-            parts.iter().take_while(|part| part.newest < self.before.0).map(|part| part.end());
+            parts.iter().take_while(|part| part.newest < self.cutoff.0).map(|part| part.end());
         let is_whole = |end: &u64| {
             let file = self.files.iter().find(|file| file.first < *end && *end < file.end());
             // The remainder of a split file is rewritten with the current columns, so older files
@@ -117,24 +117,25 @@ impl RetentionJob {
             file.is_none_or(|file| file.schema == columns::VERSION)
         };
         let Some(end) =
-            ends.filter(is_whole).last().filter(|end| *end > self.begin.frontier.size())
+            ends.filter(is_whole).last().filter(|end| *end > self.start_position.frontier.size())
         else {
             return Ok(None);
         };
-        if !self.is_known_to_be_old(lake, end)? {
+        if !self.is_sealed_before_cutoff(lake, end)? {
             tracing::error!(
                 end,
                 "records appear to be expired, but no checkpoint of that age seals them; keeping them; run `writ audit verify`"
             );
             return Ok(None);
         }
-        let position = position(&self.table, &self.files, self.begin, end)?;
+        let position = advance_position(&self.table, &self.files, self.start_position, end)?;
         let replaced: Vec<DataFile> =
             self.files.iter().take_while(|file| file.first < end).cloned().collect();
         let left = match replaced.last() {
             Some(cut) if cut.end() > end => {
                 let parts = data_files::read(&self.table, std::slice::from_ref(cut));
-                let rest = parts.filter_map(|part| part.map(|part| after(&part, end)).transpose());
+                let rest = parts
+                    .filter_map(|part| part.map(|part| rows_from_index(&part, end)).transpose());
                 Some(data_files::write(&self.table, (end, cut.end() - end), rest)?)
             }
             _ => None,
@@ -152,11 +153,11 @@ impl RetentionJob {
 
     /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
     /// receive times in the files are unsigned, and so do not suffice.
-    fn is_known_to_be_old(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
+    fn is_sealed_before_cutoff(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
         let keys = [self.key.public()];
         // The first checkpoints may come from a clock that was ahead.
-        for signed in checkpoint_bundles::sealing(lake, end)?.take(SEALS_MAX) {
-            if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.before) {
+        for signed in checkpoint_bundles::covering_checkpoints(lake, end)?.take(SEALS_MAX) {
+            if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.cutoff) {
                 return Ok(true);
             }
         }
@@ -165,7 +166,7 @@ impl RetentionJob {
 }
 
 /// Returns the rows of a batch at lake index `end` and later, if there are any.
-fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
+fn rows_from_index(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
     let indexes = part.column_by_name("lake_index")?.as_any().downcast_ref::<Int64Array>()?;
     let is_before = |index: &i64| u64::try_from(*index).is_ok_and(|index| index < end);
     let before = indexes.values().partition_point(is_before);
@@ -173,7 +174,7 @@ fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
 }
 
 /// Advances `position` over the records before lake index `end`.
-fn position(
+fn advance_position(
     table: &Path,
     files: &[DataFile],
     mut position: LakePosition,
@@ -183,10 +184,13 @@ fn position(
     for part in data_files::read(table, files.get(..gone).unwrap_or_default()) {
         let part = part?;
         let missing = || StoreError::State("a file has no records".to_owned());
-        let (sources, seqs) = (column::<StringArray>(&part, "source"), column(&part, "seq"));
+        let (sources, seqs) =
+            (typed_column::<StringArray>(&part, "source"), typed_column(&part, "seq"));
         let (sources, seqs): (_, &Int64Array) = sources.zip(seqs).ok_or_else(missing)?;
-        let (records, chains) =
-            (column::<BinaryArray>(&part, RECORD_COLUMN), column::<BinaryArray>(&part, "chain"));
+        let (records, chains) = (
+            typed_column::<BinaryArray>(&part, RECORD_COLUMN),
+            typed_column::<BinaryArray>(&part, "chain"),
+        );
         let (records, chains) = records.zip(chains).ok_or_else(missing)?;
         for row in 0..part.num_rows() {
             if position.frontier.size() == end {
@@ -201,6 +205,6 @@ fn position(
     Ok(position)
 }
 
-fn column<'a, T: 'static>(part: &'a RecordBatch, name: &str) -> Option<&'a T> {
+fn typed_column<'a, T: 'static>(part: &'a RecordBatch, name: &str) -> Option<&'a T> {
     part.column_by_name(name)?.as_any().downcast_ref::<T>()
 }

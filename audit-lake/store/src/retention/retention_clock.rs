@@ -42,7 +42,7 @@ impl Uptime {
 
     /// Creates a clock that uses the system's monotonic time.
     #[must_use]
-    pub fn of_the_machine() -> Self {
+    pub fn system() -> Self {
         let begun = Instant::now();
         Self::new(move || begun.elapsed())
     }
@@ -65,9 +65,9 @@ pub struct RetentionClock {
     path: PathBuf,
     reached: Timestamp,
     /// The process uptime at the last advance.
-    moved: Duration,
+    last_advance: Duration,
     /// The latest time that a source has reported since the last advance.
-    heard: Option<Timestamp>,
+    source_time: Option<Timestamp>,
 }
 
 impl RetentionClock {
@@ -82,29 +82,29 @@ impl RetentionClock {
         let path = private.join(FILE);
         let kept = std::fs::read(&path).ok();
         let kept = kept.and_then(|bytes| serde_json::from_slice::<RetentionClockFile>(&bytes).ok());
-        let begin = || behind(now.min(sealed.unwrap_or(now)));
+        let begin = || minus_safety_margin(now.min(sealed.unwrap_or(now)));
         let reached = kept.map_or_else(begin, |kept| Timestamp(kept.reached_us));
-        Self { path, reached, moved: uptime, heard: None }
+        Self { path, reached, last_advance: uptime, source_time: None }
     }
 
     /// Returns the receive time for records that arrive at `now`. Corrects for machines without a
     /// hardware clock, which boot with a time far in the past.
-    pub(crate) fn received(&self, now: Timestamp) -> Timestamp {
-        match self.heard {
+    pub(crate) fn receive_time(&self, now: Timestamp) -> Timestamp {
+        match self.source_time {
             Some(heard) if heard >= self.reached => now.max(self.reached),
             _ => now,
         }
     }
 
     /// Notes that a source reported the time `at`.
-    pub(crate) fn hear(&mut self, at: Timestamp) {
-        self.heard = self.heard.max(Some(at));
+    pub(crate) fn observe_source_time(&mut self, at: Timestamp) {
+        self.source_time = self.source_time.max(Some(at));
     }
 
     /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
-        let mut clock = behind(now);
-        if let Some(heard) = self.heard.take() {
+        let mut clock = minus_safety_margin(now);
+        if let Some(heard) = self.source_time.take() {
             let most = Timestamp(heard.0.saturating_add(AHEAD_MAX_US));
             if most < now {
                 let days = (now.0 - heard.0) / DAY_US;
@@ -113,32 +113,32 @@ impl RetentionClock {
                     "the system clock is ahead of all sources; retention ignores it"
                 );
                 // The records may just be late, so this never moves the clock back.
-                clock = clock.min(behind(most).max(self.reached));
+                clock = clock.min(minus_safety_margin(most).max(self.reached));
             } else if now.max(heard) < self.reached {
                 // The system clock and all sources are earlier, so the clock was wrong when this
                 // lake started.
-                self.reached = behind(now.max(heard));
+                self.reached = minus_safety_margin(now.max(heard));
             }
         }
         let lived =
-            i64::try_from(uptime.saturating_sub(self.moved).as_micros()).unwrap_or(i64::MAX);
+            i64::try_from(uptime.saturating_sub(self.last_advance).as_micros()).unwrap_or(i64::MAX);
         let most = lived.saturating_mul(PACE_MAX);
         let step = clock.0.saturating_sub(self.reached.0).clamp(-most, most);
         self.reached = Timestamp(self.reached.0.saturating_add(step));
-        self.moved = uptime;
-        if let Err(error) = self.keep() {
+        self.last_advance = uptime;
+        if let Err(error) = self.save_state() {
             tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
         }
         self.reached.min(clock)
     }
 
-    fn keep(&self) -> io::Result<()> {
+    fn save_state(&self) -> io::Result<()> {
         let kept = serde_json::to_vec(&RetentionClockFile { reached_us: self.reached.0 })?;
         atomic_file::write(&self.path, &kept, FileAccess::Shared)
     }
 }
 
-fn behind(clock: Timestamp) -> Timestamp {
+fn minus_safety_margin(clock: Timestamp) -> Timestamp {
     Timestamp(clock.0.saturating_sub(BEHIND_US))
 }
 
@@ -150,21 +150,21 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
     const HOUR_US: i64 = DAY_US / 24;
 
-    fn days(days: i64) -> Timestamp {
+    fn days_later(days: i64) -> Timestamp {
         Timestamp(NOW.0 + days * DAY_US)
     }
 
-    fn calendar(directory: &tempfile::TempDir) -> RetentionClock {
+    fn open_clock(directory: &tempfile::TempDir) -> RetentionClock {
         RetentionClock::open(directory.path(), Duration::ZERO, NOW, None)
     }
 
     #[test]
-    fn a_clock_that_is_wrong_for_a_while_changes_nothing() {
+    fn wrong_system_clock_barely_moves_the_retention_clock() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut calendar = calendar(&directory);
+        let mut calendar = open_clock(&directory);
         for hour in 1..=48 {
             // Three years ahead for two days, and nobody else says what time it is.
-            let past = calendar.advance(HOUR * hour, days(3 * 365));
+            let past = calendar.advance(HOUR * hour, days_later(3 * 365));
             assert!(past.0 <= NOW.0 + i64::from(hour) * HOUR_US, "{past:?}");
         }
         // As far behind, as machines begin that have no clock of their own.
@@ -172,44 +172,45 @@ mod tests {
         let before = calendar.reached;
         assert_eq!(calendar.advance(HOUR, Timestamp(0)).0, -BEHIND_US);
         assert_eq!(calendar.reached.0, before.0 - 2 * HOUR_US, "it is hardly believed");
-        assert_eq!(calendar.received(Timestamp(0)), Timestamp(0), "nobody says another time");
-        calendar.hear(days(3));
-        assert_eq!(calendar.received(Timestamp(0)), calendar.reached);
+        assert_eq!(calendar.receive_time(Timestamp(0)), Timestamp(0), "nobody says another time");
+        calendar.observe_source_time(days_later(3));
+        assert_eq!(calendar.receive_time(Timestamp(0)), calendar.reached);
     }
 
     #[test]
-    fn it_catches_up_at_a_bounded_pace_also_after_a_restart() {
+    fn retention_clock_catches_up_at_a_bounded_rate_after_a_restart() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut calendar = calendar(&directory);
+        let mut calendar = open_clock(&directory);
         assert_eq!(
             calendar.advance(HOUR, Timestamp(NOW.0 + HOUR_US)).0,
             NOW.0 + HOUR_US - BEHIND_US
         );
         // Off for ten days.
         for (hour, expected) in [(1, 2), (2, 4), (24 * 10, 24 * 10)] {
-            let mut again = RetentionClock::open(directory.path(), Duration::ZERO, days(10), None);
-            let past = again.advance(HOUR * hour, days(10));
+            let mut again =
+                RetentionClock::open(directory.path(), Duration::ZERO, days_later(10), None);
+            let past = again.advance(HOUR * hour, days_later(10));
             assert_eq!((past.0 - NOW.0 + BEHIND_US - HOUR_US) / HOUR_US, expected.min(24 * 10 - 1));
-            calendar.keep().expect("as it was");
+            calendar.save_state().expect("as it was");
         }
     }
 
     #[test]
-    fn sources_that_say_another_time_are_believed() {
+    fn times_reported_by_sources_cap_the_retention_clock() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut calendar = calendar(&directory);
+        let mut calendar = open_clock(&directory);
         let before = calendar.reached;
-        calendar.hear(Timestamp(NOW.0 - DAY_US));
-        calendar.hear(NOW);
-        assert_eq!(calendar.advance(HOUR, days(1_000)).0, before.0 + HOUR_US, "to the hour");
-        let past = calendar.advance(HOUR * 2, days(1_000));
+        calendar.observe_source_time(Timestamp(NOW.0 - DAY_US));
+        calendar.observe_source_time(NOW);
+        assert_eq!(calendar.advance(HOUR, days_later(1_000)).0, before.0 + HOUR_US, "to the hour");
+        let past = calendar.advance(HOUR * 2, days_later(1_000));
         assert!(past > Timestamp(before.0 + HOUR_US), "the control: nobody says");
         // A lake that began with a wrong clock.
         let directory = tempfile::tempdir().expect("a directory");
         let mut calendar =
-            RetentionClock::open(directory.path(), Duration::ZERO, days(1_000), None);
-        calendar.hear(NOW);
+            RetentionClock::open(directory.path(), Duration::ZERO, days_later(1_000), None);
+        calendar.observe_source_time(NOW);
         calendar.advance(Duration::ZERO, NOW);
-        assert_eq!(calendar.reached, behind(NOW));
+        assert_eq!(calendar.reached, minus_safety_margin(NOW));
     }
 }

@@ -8,7 +8,7 @@ use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
 use writ_audit::keys::PublicKey;
 use writ_model::time::Timestamp;
 
-use super::{Finding, VerifyError, names};
+use super::{Finding, VerifyError, list_file_names};
 use crate::checkpoints;
 use crate::checkpoints::checkpoint_bundles;
 use crate::delta::log::MISSING_NAMED_MAX;
@@ -24,33 +24,33 @@ pub(super) struct TrustedCheckpoints {
     /// The checkpoint numbers for each tree size.
     by_size: BTreeMap<u64, Vec<u64>>,
     /// The highest number in the names of the files that were read.
-    listed: u64,
+    highest_listed: u64,
     pub(super) findings: Vec<Finding>,
 }
 
-/// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::complete`] before using them.
+/// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::finish_loading`] before using them.
 pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<TrustedCheckpoints, VerifyError> {
     let mut seals = TrustedCheckpoints::default();
-    seals.take_files(lake, keys, |_| true)?;
+    seals.load_files(lake, keys, |_| true)?;
     Ok(seals)
 }
 
 impl TrustedCheckpoints {
     /// Adds the checkpoints that a running lake has written since, up to number `known`, and those
     /// `kept` elsewhere. Then checks the links.
-    pub(super) fn complete(
+    pub(super) fn finish_loading(
         &mut self,
         (lake, known): (&Path, u64),
         keys: &[PublicKey],
         kept: &[SignedCheckpoint],
     ) -> Result<(), VerifyError> {
-        let new = self.listed.saturating_add(1)..=known;
+        let new = self.highest_listed.saturating_add(1)..=known;
         let is_new = |name: &str| {
-            checkpoint_bundles::numbers(name).is_some_and(|its| new.contains(its.end()))
+            checkpoint_bundles::range_from_name(name).is_some_and(|its| new.contains(its.end()))
         };
-        self.take_files(lake, keys, is_new)?;
+        self.load_files(lake, keys, is_new)?;
         for signed in kept {
-            self.take_kept(signed, keys);
+            self.add_external_checkpoint(signed, keys);
         }
         self.check_links();
         for checkpoint in self.trusted.values() {
@@ -59,32 +59,33 @@ impl TrustedCheckpoints {
         Ok(())
     }
 
-    fn take_files(
+    fn load_files(
         &mut self,
         lake: &Path,
         keys: &[PublicKey],
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<(), VerifyError> {
         let directory = lake.join(checkpoints::DIRECTORY);
-        for name in names(&directory)? {
+        for name in list_file_names(&directory)? {
             if !name.ends_with(".tmp") && is_wanted(&name) {
-                self.listed =
-                    self.listed.max(checkpoint_bundles::numbers(&name).map_or(0, |its| *its.end()));
-                self.take_file(&directory.join(&name), name, keys)?;
+                self.highest_listed = self
+                    .highest_listed
+                    .max(checkpoint_bundles::range_from_name(&name).map_or(0, |its| *its.end()));
+                self.load_file(&directory.join(&name), name, keys)?;
             }
         }
         Ok(())
     }
 
-    fn take_file(
+    fn load_file(
         &mut self,
         path: &Path,
         name: String,
         keys: &[PublicKey],
     ) -> Result<(), VerifyError> {
         let file_error = |source| VerifyError::File { path: path.to_owned(), source };
-        let mut expected = checkpoint_bundles::numbers(&name);
-        for signed in checkpoint_bundles::read(path).map_err(file_error)? {
+        let mut expected = checkpoint_bundles::range_from_name(&name);
+        for signed in checkpoint_bundles::read_file(path).map_err(file_error)? {
             let signed = match signed {
                 Ok(signed) => signed,
                 Err(error) => {
@@ -113,7 +114,7 @@ impl TrustedCheckpoints {
         Ok(())
     }
 
-    fn take_kept(&mut self, signed: &SignedCheckpoint, keys: &[PublicKey]) {
+    fn add_external_checkpoint(&mut self, signed: &SignedCheckpoint, keys: &[PublicKey]) {
         let number = signed.content.number;
         let kept = match signed.verify(keys) {
             Ok(kept) => kept,
@@ -124,7 +125,7 @@ impl TrustedCheckpoints {
             Some(_) => {
                 let reason = "the lake's checkpoint differs from the one you kept: \
                               its history was replaced";
-                self.misplaced(number, reason);
+                self.report_misplaced(number, reason);
             }
             // Missing from the lake: report it, and still check the records that it sealed.
             None => {
@@ -134,7 +135,7 @@ impl TrustedCheckpoints {
         }
     }
 
-    fn misplaced(&mut self, number: u64, reason: &str) {
+    fn report_misplaced(&mut self, number: u64, reason: &str) {
         let reason = reason.to_owned();
         self.findings.push(Finding::CheckpointMisplaced { number, reason });
     }
@@ -143,13 +144,13 @@ impl TrustedCheckpoints {
         let mut before: Option<Checkpoint> = None;
         for (number, checkpoint) in self.trusted.clone() {
             let expected = before.as_ref().map_or(1, |before| before.number + 1);
-            self.missing(expected, number);
+            self.report_missing(expected, number);
             let size = before.as_ref().map_or(0, |before| before.tree_size);
             if number == expected && checkpoint.previous != before.as_ref().map(Checkpoint::hash) {
-                self.misplaced(number, "it does not follow from the one before it");
+                self.report_misplaced(number, "it does not follow from the one before it");
             }
             if checkpoint.tree_size < size {
-                self.misplaced(number, "it seals fewer records than the one before it");
+                self.report_misplaced(number, "it seals fewer records than the one before it");
             }
             before = Some(checkpoint);
         }
@@ -157,13 +158,15 @@ impl TrustedCheckpoints {
 
     /// Reports the checkpoints `from..to` as missing, except those that another finding already
     /// covers.
-    fn missing(&mut self, from: u64, to: u64) {
+    fn report_missing(&mut self, from: u64, to: u64) {
         for number in (from..to).take(MISSING_NAMED_MAX) {
             let named = self.findings.iter().any(|finding| match finding {
                 Finding::CheckpointForged { number: n, .. }
                 | Finding::CheckpointMissing { number: n } => *n == number,
-                Finding::CheckpointDamaged { name, .. } => checkpoint_bundles::numbers(name)
-                    .is_some_and(|numbers| numbers.contains(&number)),
+                Finding::CheckpointDamaged { name, .. } => {
+                    checkpoint_bundles::range_from_name(name)
+                        .is_some_and(|numbers| numbers.contains(&number))
+                }
                 _ => false,
             });
             if !named {
@@ -179,19 +182,29 @@ impl TrustedCheckpoints {
 
     /// Reports checkpoints of another lake, and missing ones up to `known`. Commits record the
     /// latest checkpoint's number, which reveals the removal of the last ones.
-    pub(super) fn check_known(&mut self, known: u64, lake: &str, findings: &mut Vec<Finding>) {
+    pub(super) fn check_against_log(
+        &mut self,
+        known: u64,
+        lake: &str,
+        findings: &mut Vec<Finding>,
+    ) {
         std::mem::swap(&mut self.findings, findings);
         let last = self.trusted.keys().last().copied().unwrap_or(0);
-        self.missing(last.saturating_add(1), known.saturating_add(1));
+        self.report_missing(last.saturating_add(1), known.saturating_add(1));
         let foreign = self.trusted.values().filter(|checkpoint| checkpoint.lake != lake);
         for number in foreign.map(|checkpoint| checkpoint.number).collect::<Vec<_>>() {
-            self.misplaced(number, "it belongs to another lake");
+            self.report_misplaced(number, "it belongs to another lake");
         }
         std::mem::swap(&mut self.findings, findings);
     }
 
     /// Checks the position `at` against the checkpoints of exactly that tree size.
-    pub(super) fn check(&self, at: &LakePosition, sealed: &mut u64, findings: &mut Vec<Finding>) {
+    pub(super) fn check_position(
+        &self,
+        at: &LakePosition,
+        sealed: &mut u64,
+        findings: &mut Vec<Finding>,
+    ) {
         let size = at.frontier.size();
         let numbers = self.by_size.get(&size).into_iter().flatten();
         for checkpoint in numbers.filter_map(|number| self.trusted.get(number)) {
@@ -217,21 +230,21 @@ impl TrustedCheckpoints {
     }
 
     /// Returns true if a checkpoint matches the position `at`.
-    pub(super) fn holds(&self, at: &LakePosition) -> bool {
+    pub(super) fn matches_position(&self, at: &LakePosition) -> bool {
         let numbers = self.by_size.get(&at.frontier.size()).into_iter().flatten();
         let mut sealed = numbers.filter_map(|number| self.trusted.get(number));
         sealed.any(|seal| seal.root == at.frontier.root() && seal.heads == at.source_heads())
     }
 
     /// Returns the number of records that the checkpoints had sealed at this time.
-    pub(super) fn records_at(&self, at: Timestamp) -> u64 {
+    pub(super) fn records_sealed_at(&self, at: Timestamp) -> u64 {
         let before = self.trusted.values().take_while(|checkpoint| checkpoint.at <= at);
         before.last().map_or(0, |checkpoint| checkpoint.tree_size)
     }
 
     /// Returns the plausible receive times of record `index`, from the checkpoints around it,
     /// allowing for clock changes. An unsealed record may have any time.
-    pub(super) fn received(&self, index: u64) -> RangeInclusive<i64> {
+    pub(super) fn plausible_receive_times(&self, index: u64) -> RangeInclusive<i64> {
         let time = |(_, numbers): (&u64, &Vec<u64>)| {
             let checkpoint = self.trusted.get(numbers.first()?)?;
             Some(checkpoint.at.0)
@@ -247,7 +260,7 @@ impl TrustedCheckpoints {
     }
 
     /// Checks the table's final record count against the checkpoints.
-    pub(super) fn check_end(&self, found: u64, findings: &mut Vec<Finding>) {
+    pub(super) fn check_final_count(&self, found: u64, findings: &mut Vec<Finding>) {
         if self.trusted.is_empty() && found > 0 {
             findings.push(Finding::Unsealed { records: found });
         }

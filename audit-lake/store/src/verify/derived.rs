@@ -46,15 +46,15 @@ pub fn check(
         return altered(LIST, format!("it begins at record {}, the lake at {first}", said.begin));
     }
     // Retention deletes the records first, and their derived parts later.
-    said.forget(first);
+    said.drop_parts_before(first);
     let older = said.parts.iter().map(DerivedPart::end).take_while(|end| *end <= begun).last();
-    said.forget(older.unwrap_or(0));
-    let mut again = match DerivedVerifier::begin(lake, Arc::new(files), &said) {
+    said.drop_parts_before(older.unwrap_or(0));
+    let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &said) {
         Ok(again) => again,
         Err((path, reason)) => return altered(&path, reason),
     };
     for part in &said.parts {
-        if let Err(error) = again.part(part, derive, &mut altered) {
+        if let Err(error) = again.verify_part(part, derive, &mut altered) {
             return altered(LIST, format!("it cannot be compared with the records: {error}"));
         }
     }
@@ -64,9 +64,9 @@ pub fn check(
         return altered(LIST, text);
     }
     for (stored, expected) in said.open.iter().zip(&again.open) {
-        if let Err(reason) = compare(lake, stored, expected)
+        if let Err(reason) = compare_file(lake, stored, expected)
             // A running lake may have replaced and removed the file in the meantime.
-            && derived::said(lake, keys).is_ok_and(|now| now.open.contains(stored))
+            && derived::verified_manifest(lake, keys).is_ok_and(|now| now.open.contains(stored))
         {
             altered(&stored.path, reason);
         }
@@ -82,13 +82,13 @@ struct DerivedVerifier<'a> {
     /// The records that were open at that index, one batch per file.
     open: Vec<RecordBatch>,
     /// True if any open records have been set aside.
-    are_aside: bool,
+    has_set_aside: bool,
 }
 
 impl<'a> DerivedVerifier<'a> {
     /// Starts where the derived tables start. The open records there are trusted, because their
     /// originals are gone. The error is a file name and its problem.
-    fn begin(
+    fn from_manifest(
         lake: &'a Path,
         files: Arc<Vec<DataFile>>,
         said: &DerivedManifest,
@@ -99,15 +99,16 @@ impl<'a> DerivedVerifier<'a> {
             None => said.open.last(),
         };
         let open = before.map(|stored| {
-            found(lake, stored, &columns::schema()).map_err(|reason| (stored.path.clone(), reason))
+            read_verified_file(lake, stored, &columns::schema())
+                .map_err(|reason| (stored.path.clone(), reason))
         });
         let open = open.transpose()?.into_iter().collect();
         let are_aside = first.is_some_and(|part| part.aside > 0);
-        Ok(Self { lake, files, from: said.begin, open, are_aside })
+        Ok(Self { lake, files, from: said.begin, open, has_set_aside: are_aside })
     }
 
     /// Compares a part, step by step. Fails only if it cannot be derived again.
-    fn part(
+    fn verify_part(
         &mut self,
         part: &DerivedPart,
         derive: Deriver,
@@ -115,32 +116,32 @@ impl<'a> DerivedVerifier<'a> {
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
         if let (Some(before), Some(expected)) = (&part.before, self.open.last())
-            && let Err(reason) = compare(self.lake, before, expected)
+            && let Err(reason) = compare_file(self.lake, before, expected)
         {
             altered(&before.path, reason);
         }
         let mut stored: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
         for end in &part.steps {
             let records = self.open.pop().into_iter().collect();
-            let open = OpenRecords { records, are_aside: self.are_aside };
-            let DerivedRows { parts, open, is_aside, .. } =
+            let open = OpenRecords { records, has_set_aside: self.has_set_aside };
+            let DerivedRows { parts, open, is_set_aside: is_aside, .. } =
                 derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
             let none = RecordBatch::new_empty(open.schema());
             self.open.push(open);
             self.open.extend(is_aside.then_some(none));
-            self.are_aside |= is_aside;
+            self.has_set_aside |= is_aside;
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
                 let read = || FileComparison {
-                    rows: found(self.lake, file, &expected.schema()),
+                    rows: read_verified_file(self.lake, file, &expected.schema()),
                     checked: 0,
                 };
-                stored.entry(table).or_insert_with(read).check(&expected);
+                stored.entry(table).or_insert_with(read).compare_next_rows(&expected);
             }
         }
         for (table, found) in stored {
-            if let (Some(file), Err(reason)) = (part.files.get(&table), found.end()) {
+            if let (Some(file), Err(reason)) = (part.files.get(&table), found.finish()) {
                 altered(&file.path, reason);
             }
         }
@@ -156,7 +157,7 @@ struct FileComparison {
 
 impl FileComparison {
     /// Compares the next rows.
-    fn check(&mut self, expected: &RecordBatch) {
+    fn compare_next_rows(&mut self, expected: &RecordBatch) {
         let Ok(rows) = &self.rows else { return };
         let next = expected.num_rows();
         let is_right = rows.num_rows() - self.checked >= next
@@ -167,7 +168,7 @@ impl FileComparison {
         }
     }
 
-    fn end(self) -> Result<(), String> {
+    fn finish(self) -> Result<(), String> {
         let rows = self.rows?.num_rows();
         if rows == self.checked {
             Ok(())
@@ -178,14 +179,19 @@ impl FileComparison {
 }
 
 /// Compares a file with the expected rows. The error describes the difference.
-fn compare(lake: &Path, stored: &DerivedFile, expected: &RecordBatch) -> Result<(), String> {
-    let mut found = FileComparison { rows: found(lake, stored, &expected.schema()), checked: 0 };
-    found.check(expected);
-    found.end()
+fn compare_file(lake: &Path, stored: &DerivedFile, expected: &RecordBatch) -> Result<(), String> {
+    let mut found =
+        FileComparison { rows: read_verified_file(lake, stored, &expected.schema()), checked: 0 };
+    found.compare_next_rows(expected);
+    found.finish()
 }
 
 /// Reads all rows of a file, and checks the file against its manifest entry.
-fn found(lake: &Path, stored: &DerivedFile, schema: &Arc<Schema>) -> Result<RecordBatch, String> {
+fn read_verified_file(
+    lake: &Path,
+    stored: &DerivedFile,
+    schema: &Arc<Schema>,
+) -> Result<RecordBatch, String> {
     let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
     let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
     if bytes.len() as u64 != stored.size_bytes {
@@ -194,7 +200,7 @@ fn found(lake: &Path, stored: &DerivedFile, schema: &Arc<Schema>) -> Result<Reco
     if sha256(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {LIST} says"));
     }
-    let (batches, claims) = records::decode(&bytes, schema)?;
+    let (batches, claims) = records::decode_file(&bytes, schema)?;
     claims?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
     if found.num_rows() as u64 != stored.rows {

@@ -10,7 +10,7 @@ use writ_audit::record::ControlEvent;
 use writ_node::atomic_file;
 use writ_proto::v1;
 
-use super::{Finding, VerifyError, names};
+use super::{Finding, VerifyError, list_file_names};
 use crate::layout;
 
 /// The log heads whose events have not been reached yet.
@@ -24,13 +24,13 @@ struct PendingLogHead {
     event: u64,
     hash: Vec<u8>,
     /// The last event of its log that was read so far.
-    read: Option<u64>,
+    last_read: Option<u64>,
 }
 
 /// Reads the heads that the lake in `lake` keeps.
 pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
     let directory = lake.join(layout::HEADS);
-    let names = match names(&directory) {
+    let names = match list_file_names(&directory) {
         Ok(names) => names,
         // No control plane has shipped to it yet.
         Err(VerifyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {
@@ -44,23 +44,23 @@ pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
         let bytes = std::fs::read(&path).map_err(|source| VerifyError::File { path, source })?;
         match v1::LogHead::decode(bytes.as_slice()) {
             Ok(v1::LogHead { source, event, hash, .. }) if source == name => {
-                heads.by_source.insert(name, PendingLogHead { event, hash, read: None });
+                heads.by_source.insert(name, PendingLogHead { event, hash, last_read: None });
             }
-            _ => heads.is_wrong(name, "it is not what the control plane sent".to_owned()),
+            _ => heads.report_bad_head(name, "it is not what the control plane sent".to_owned()),
         }
     }
     Ok(heads)
 }
 
 impl LogHeadVerifier {
-    fn is_wrong(&mut self, source_name: String, reason: String) {
+    fn report_bad_head(&mut self, source_name: String, reason: String) {
         self.findings.push(Finding::LogHead { source_name, reason });
     }
 
     /// Checks the next event of a log against its head.
-    pub(super) fn meet(&mut self, source: &str, event: &ControlEvent) {
+    pub(super) fn check_event(&mut self, source: &str, event: &ControlEvent) {
         let Some(head) = self.by_source.get_mut(source) else { return };
-        head.read = Some(event.event_seq);
+        head.last_read = Some(event.event_seq);
         if event.event_seq != head.event {
             return;
         }
@@ -68,17 +68,19 @@ impl LogHeadVerifier {
         self.by_source.remove(source);
         if !is_same {
             let reason = format!("event {} has a different hash in it", event.event_seq);
-            self.is_wrong(source.to_owned(), reason);
+            self.report_bad_head(source.to_owned(), reason);
         }
     }
 
     /// Reports the remaining heads, whose events are missing. Unless `all` records were read, a
     /// head with no events read may just be older.
-    pub(super) fn end(mut self, all: bool) -> Vec<Finding> {
-        for (source, PendingLogHead { event, read, .. }) in std::mem::take(&mut self.by_source) {
+    pub(super) fn finish(mut self, all: bool) -> Vec<Finding> {
+        for (source, PendingLogHead { event, last_read: read, .. }) in
+            std::mem::take(&mut self.by_source)
+        {
             match read {
                 Some(read) if read < event => {
-                    self.is_wrong(
+                    self.report_bad_head(
                         source,
                         format!(
                             "it proves event {event}, but the last event in the lake is {read}"
@@ -86,7 +88,7 @@ impl LogHeadVerifier {
                     );
                 }
                 None if all => {
-                    self.is_wrong(
+                    self.report_bad_head(
                         source,
                         format!("it proves event {event}, but the lake has no event of that log"),
                     );

@@ -69,7 +69,7 @@ pub struct VerifyReport {
     pub gaps: Vec<String>,
     /// Control-plane events that were too large for a record, which holds their length and SHA-256
     /// instead.
-    pub left_out: Vec<String>,
+    pub oversized_events: Vec<String>,
     /// Files of interrupted writes that no commit refers to. No reader sees them.
     pub leftovers: Vec<String>,
     /// Files that are newer than the last commit: a running lake is about to commit them.
@@ -114,7 +114,7 @@ impl fmt::Display for VerifyReport {
         for gap in &self.gaps {
             writeln!(f, "gap: {gap}")?;
         }
-        for event in &self.left_out {
+        for event in &self.oversized_events {
             writeln!(f, "recorded without its content: {event}")?;
         }
         for name in &self.leftovers {
@@ -139,7 +139,7 @@ pub type ProgressCallback<'a> = &'a dyn Fn(u64, u64);
 pub struct VerifyOptions<'a> {
     /// Checkpoints that were stored elsewhere. Only these can reveal that the lake was rolled back
     /// together with its own checkpoints.
-    pub kept: &'a [SignedCheckpoint],
+    pub external: &'a [SignedCheckpoint],
     /// Skips records received before this time, which the checkpoint of that time seals. `None`
     /// reads all records.
     pub since: Option<Timestamp>,
@@ -151,7 +151,7 @@ const QUIET: ProgressCallback<'static> = &|_, _| ();
 
 impl Default for VerifyOptions<'_> {
     fn default() -> Self {
-        Self { kept: &[], since: None, progress: QUIET }
+        Self { external: &[], since: None, progress: QUIET }
     }
 }
 
@@ -159,7 +159,7 @@ impl Default for VerifyOptions<'_> {
 pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
-    VerifyOptions { kept, since, progress }: VerifyOptions<'_>,
+    VerifyOptions { external: kept, since, progress }: VerifyOptions<'_>,
     derive: crate::derived::Deriver,
 ) -> Result<VerifyReport, VerifyError> {
     if keys.is_empty() {
@@ -167,12 +167,12 @@ pub fn verify_lake(
     }
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
-    let mut seals = while_running(|| checkpoint_chain::read(lake, keys))?;
-    let said = crate::derived::said(lake, keys);
-    let heads = while_running(|| log_heads::read(lake))?;
-    let snapshots = snapshots::versions(&table).unwrap_or_default();
-    let mut log = while_running(|| {
-        let log = log::read(&table, |log| check_copies(&table, log));
+    let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
+    let said = crate::derived::verified_manifest(lake, keys);
+    let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
+    let snapshots = snapshots::list_versions(&table).unwrap_or_default();
+    let mut log = retry_if_files_vanish(|| {
+        let log = log::replay(&table, |log| check_log_snapshots(&table, log));
         log.map_err(|(path, source)| VerifyError::File { path, source })
     })?;
     for version in snapshots.into_iter().filter(|version| *version > log.version) {
@@ -180,7 +180,7 @@ pub fn verify_lake(
             "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
-    seals.complete((lake, log.checkpoint), keys, kept)?;
+    seals.finish_loading((lake, log.checkpoint), keys, kept)?;
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),
@@ -190,26 +190,26 @@ pub fn verify_lake(
         ..VerifyReport::default()
     };
     report.findings.append(&mut seals.findings);
-    seals.check_known(log.checkpoint, &report.lake, &mut report.findings);
-    check_retired(&log, keys, &mut report);
-    check_erased(&mut log, keys, &mut report);
-    let from = since.map_or(0, |since| seals.records_at(since));
-    let begun = records::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
-    report.skipped = begun - log.begin().frontier.size();
+    seals.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
+    check_retention_proof(&log, keys, &mut report);
+    check_erasure_orders(&mut log, keys, &mut report);
+    let from = since.map_or(0, |since| seals.records_sealed_at(since));
+    let begun = records::verify_files(&table, &log, (&seals, heads), (from, progress), &mut report);
+    report.skipped = begun - log.start_position().frontier.size();
     derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
-    report.leftovers.extend(unlisted(&table, &log)?);
+    report.leftovers.extend(unreferenced_files(&table, &log)?);
     // Commits are sequential, so a file that is being written is newer than the last commit.
     let committed =
-        written_at(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));
-    let is_new = |name: &String| written_at(&table, name).is_none_or(|at| Some(at) >= committed);
+        modified_time(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));
+    let is_new = |name: &String| modified_time(&table, name).is_none_or(|at| Some(at) >= committed);
     (report.uncommitted, report.leftovers) = report.leftovers.into_iter().partition(is_new);
     Ok(report)
 }
 
 /// Checks that deleted records have a retention proof signed by this lake.
-fn check_retired(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
-    let Some(signed) = &log.retired else { return };
-    let records = log.begin().frontier.size();
+fn check_retention_proof(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+    let Some(signed) = &log.retirement else { return };
+    let records = log.start_position().frontier.size();
     match signed.verify(keys) {
         Ok(retirement) if retirement.lake == report.lake => {
             let last = records.saturating_sub(1);
@@ -230,12 +230,12 @@ fn check_retired(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyRep
 
 /// Checks the signatures of the erasure orders. An invalid order is dropped, so every record that
 /// it erased is reported.
-fn check_erased(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
-    for erasure in std::mem::take(&mut log.erased) {
+fn check_erasure_orders(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+    for erasure in std::mem::take(&mut log.erasures) {
         let order = erasure.order.to_string();
-        if erasure.is_by(keys) && erasure.order.lake == report.lake {
+        if erasure.is_signed_by(keys) && erasure.order.lake == report.lake {
             report.erased.push(order);
-            log.erased.push(erasure);
+            log.erasures.push(erasure);
         } else {
             report.findings.push(Finding::Erased { order });
         }
@@ -243,7 +243,7 @@ fn check_erased(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut Verify
 }
 
 /// Retries `read` if files disappear, because a running lake bundles and removes old files.
-fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, VerifyError> {
+fn retry_if_files_vanish<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, VerifyError> {
     for _ in 1..READS_MAX {
         match read() {
             Err(VerifyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {}
@@ -255,33 +255,34 @@ fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, Veri
 
 /// Checks that the snapshot and Delta checkpoint of this commit agree with the log, because readers
 /// start from them.
-fn check_copies(table: &Path, log: &mut log::DeltaLog) {
-    if let Err(name) = delta_checkpoints::check(table, log) {
+fn check_log_snapshots(table: &Path, log: &mut log::DeltaLog) {
+    if let Err(name) = delta_checkpoints::check_against_log(table, log) {
         log.findings.push(Finding::LogForeign { name });
     }
-    if let Err(reason) = snapshots::check(table, log) {
+    if let Err(reason) = snapshots::check_against_log(table, log) {
         log.findings.push(Finding::SnapshotDamaged { version: log.version, reason });
     }
 }
 
 /// Returns a file's modification time, or `None` if it is gone.
-fn written_at(table: &Path, name: &str) -> Option<SystemTime> {
+fn modified_time(table: &Path, name: &str) -> Option<SystemTime> {
     std::fs::metadata(table.join(name)).and_then(|file| file.modified()).ok()
 }
 
-fn names(directory: &Path) -> Result<Vec<String>, VerifyError> {
-    log::names(directory).map_err(|source| VerifyError::File { path: directory.to_owned(), source })
+fn list_file_names(directory: &Path) -> Result<Vec<String>, VerifyError> {
+    log::sorted_file_names(directory)
+        .map_err(|source| VerifyError::File { path: directory.to_owned(), source })
 }
 
 /// Returns the files that are neither in the log nor replaced by a merge.
-fn unlisted(table: &Path, log: &log::DeltaLog) -> Result<Vec<String>, VerifyError> {
+fn unreferenced_files(table: &Path, log: &log::DeltaLog) -> Result<Vec<String>, VerifyError> {
     let listed: BTreeSet<&str> = log
         .files
         .values()
         .map(|listed| listed.file.path.as_str())
-        .chain(log.merged.iter().map(String::as_str))
+        .chain(log.replaced_files.iter().map(String::as_str))
         .collect();
-    let mut names = names(table)?;
+    let mut names = list_file_names(table)?;
     names.retain(|name| name != log::DIRECTORY && !listed.contains(name.as_str()));
     Ok(names)
 }

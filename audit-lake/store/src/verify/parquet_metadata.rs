@@ -44,11 +44,11 @@ pub(super) fn check(
         }
         let name = field.name();
         let parts: Vec<&ArrayRef> = batches.iter().map(|batch| batch.column(position)).collect();
-        let ranges = ranges(file, metadata, schema, name).map_err(|error| {
+        let ranges = column_statistics(file, metadata, schema, name).map_err(|error| {
             format!("its statistics of column `{name}` cannot be read: {error}")
         })?;
         for range in ranges {
-            if !range.holds(&parts).map_err(|error| error.to_string())? {
+            if !range.matches_column(&parts).map_err(|error| error.to_string())? {
                 return Err(format!(
                     "its statistics of column `{name}` are not those of its records {} to {}: queries would skip them",
                     range.rows.start,
@@ -99,7 +99,7 @@ struct ClaimedStatistics {
 
 impl ClaimedStatistics {
     /// Returns true if the statistics are correct. `parts` must hold the whole column.
-    fn holds(&self, parts: &[&ArrayRef]) -> Result<bool, ArrowError> {
+    fn matches_column(&self, parts: &[&ArrayRef]) -> Result<bool, ArrowError> {
         let (mut at, mut nulls) = (0, 0);
         for part in parts {
             let end = at + part.len();
@@ -127,7 +127,7 @@ struct RangeStatistics {
 }
 
 impl RangeStatistics {
-    fn of(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
+    fn claim_for_range(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
         let nulls = self.nulls.is_valid(index).then(|| self.nulls.value(index));
         ClaimedStatistics {
             rows,
@@ -140,7 +140,7 @@ impl RangeStatistics {
 
 /// Returns all row group and page statistics of a column, read with the same code that the lake's
 /// queries prune with.
-fn ranges(
+fn column_statistics(
     file: &Bytes,
     metadata: &ParquetMetaData,
     schema: &Schema,
@@ -158,7 +158,7 @@ fn ranges(
     for (index, group) in groups.iter().enumerate() {
         let rows =
             usize::try_from(group.num_rows()).map_err(|e| ParquetError::External(e.into()))?;
-        all.push(by_group.of(index, first..first + rows));
+        all.push(by_group.claim_for_range(index, first..first + rows));
         if let (Some(columns), Some(offsets)) = (metadata.column_index(), metadata.offset_index()) {
             let this = [index];
             let by_page = RangeStatistics {
@@ -170,7 +170,8 @@ fn ranges(
             let said: Vec<usize> =
                 said.iter().flatten().flatten().filter_map(|n| usize::try_from(n).ok()).collect();
             let column = converter.parquet_column_index().map(|column| group.column(column));
-            if column.map(|column| page_rows(file, column, rows)).transpose()? != Some(said.clone())
+            if column.map(|column| page_row_counts(file, column, rows)).transpose()?
+                != Some(said.clone())
             {
                 return Err(ParquetError::General(
                     "its page index does not match its pages".to_owned(),
@@ -178,7 +179,7 @@ fn ranges(
             }
             let mut at = first;
             for (page, rows) in said.into_iter().enumerate() {
-                all.push(by_page.of(page, at..at + rows));
+                all.push(by_page.claim_for_range(page, at..at + rows));
                 at += rows;
             }
         }
@@ -188,7 +189,7 @@ fn ranges(
 }
 
 /// Returns the row count of each page, from the page headers.
-fn page_rows(
+fn page_row_counts(
     file: &Bytes,
     column: &ColumnChunkMetaData,
     rows: usize,

@@ -25,7 +25,7 @@ use crate::delta::log::{CommittedFile, DeltaLog};
 use crate::delta::table::{DataFile, LakePosition};
 use crate::ingest::peer::CONTROL_PLANE_PREFIX;
 use crate::records::columns;
-use crate::records::data_files::bytes_of_records;
+use crate::records::data_files::total_record_bytes;
 use crate::records::row::RecordRow;
 
 /// The maximum number of record findings per file. A replaced file would have thousands.
@@ -35,10 +35,10 @@ const LEFT_OUT_PAYLOAD_BYTES_MAX: usize = 1_024;
 
 struct RecordVerifier<'a> {
     log: &'a DeltaLog,
-    seals: &'a TrustedCheckpoints,
+    checkpoints: &'a TrustedCheckpoints,
     position: LakePosition,
     /// The position at the end of this file, according to the commits.
-    said: LakePosition,
+    committed: LakePosition,
     /// The number of records sealed by a verified checkpoint.
     sealed: u64,
     /// The divergences that nodes reported. They are kept apart from the findings that locate
@@ -51,7 +51,7 @@ struct RecordVerifier<'a> {
 /// Verifies the visible files from about record `from` onwards, and adds the results to `report`.
 /// Returns the first lake index that it read. Earlier records are taken from a checkpoint or from
 /// the log.
-pub(super) fn walk(
+pub(super) fn verify_files(
     table: &Path,
     log: &DeltaLog,
     (seals, heads): (&TrustedCheckpoints, LogHeadVerifier),
@@ -59,24 +59,32 @@ pub(super) fn walk(
     report: &mut VerifyReport,
 ) -> u64 {
     let files: Vec<&CommittedFile> = log.files.values().collect();
-    let (skipped, position) = begin(log, seals, &files, from);
+    let (skipped, position) = find_start_position(log, seals, &files, from);
     let (begun, said, diverged) = (position.frontier.size(), position.clone(), Vec::new());
-    let mut walk =
-        RecordVerifier { log, seals, position, said, sealed: 0, diverged, heads, report };
-    walk.check_seals();
+    let mut walk = RecordVerifier {
+        log,
+        checkpoints: seals,
+        position,
+        committed: said,
+        sealed: 0,
+        diverged,
+        heads,
+        report,
+    };
+    walk.check_checkpoints();
     let files = files.get(skipped..).unwrap_or_default();
-    in_order(
+    parallel_map_ordered(
         files,
-        |listed| read(table, listed),
+        |listed| read_and_check_file(table, listed),
         |listed, read| {
-            walk.file(listed, read);
+            walk.verify_file(listed, read);
             progress(listed.file.end(), log.position.frontier.size());
         },
     );
     let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
-    seals.check_end(position.frontier.size(), &mut report.findings);
+    seals.check_final_count(position.frontier.size(), &mut report.findings);
     report.findings.extend(diverged);
-    report.findings.extend(heads.end(begun == 0));
+    report.findings.extend(heads.finish(begun == 0));
     report.sealed = sealed;
     report.sources = position.heads.into_iter().map(|(source, head)| (source, head.seq)).collect();
     begun
@@ -84,13 +92,13 @@ pub(super) fn walk(
 
 /// Returns the number of files to skip and the position after them: the last sealed file boundary
 /// before record `from`.
-fn begin(
+fn find_start_position(
     log: &DeltaLog,
     seals: &TrustedCheckpoints,
     files: &[&CommittedFile],
     from: u64,
 ) -> (usize, LakePosition) {
-    let mut said = log.begin();
+    let mut said = log.start_position();
     let mut begin = (0, said.clone());
     for (place, listed) in files.iter().enumerate() {
         let (first, end) = (listed.file.first, listed.file.end());
@@ -99,7 +107,7 @@ fn begin(
         }
         let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
         steps.for_each(|(_, step)| said.advance(step));
-        if said.frontier.size() == end && seals.holds(&said) {
+        if said.frontier.size() == end && seals.matches_position(&said) {
             begin = (place + 1, said.clone());
         }
     }
@@ -108,7 +116,7 @@ fn begin(
 
 /// Runs `make` on all items in parallel with bounded lookahead, and passes the results to `take` in
 /// order.
-fn in_order<T: Sync, R: Send>(
+fn parallel_map_ordered<T: Sync, R: Send>(
     items: &[T],
     make: impl Fn(&T) -> R + Sync,
     mut take: impl FnMut(&T, R),
@@ -139,13 +147,16 @@ fn in_order<T: Sync, R: Send>(
 /// A file's rows, if it is readable, and its findings.
 type FileReadResult = (Option<Vec<RecordBatch>>, Vec<Finding>);
 
-fn read(table: &Path, CommittedFile { file, sha256 }: &CommittedFile) -> FileReadResult {
+fn read_and_check_file(
+    table: &Path,
+    CommittedFile { file, sha256 }: &CommittedFile,
+) -> FileReadResult {
     let mut findings = Vec::new();
-    let mut altered = |reason| findings.push(altered(file, reason));
+    let mut altered = |reason| findings.push(altered_file_finding(file, reason));
     let bytes = match std::fs::read(table.join(&file.path)) {
         Ok(bytes) => Bytes::from(bytes),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let (path, first, last) = (file.path.clone(), file.first, last(file));
+            let (path, first, last) = (file.path.clone(), file.first, last_record_index(file));
             return (None, vec![Finding::FileMissing { path, first, last }]);
         }
         Err(error) => {
@@ -161,7 +172,7 @@ fn read(table: &Path, CommittedFile { file, sha256 }: &CommittedFile) -> FileRea
     if found != *sha256 {
         altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
     }
-    let rows = match decode(&bytes, &columns::schema_of(file.schema)) {
+    let rows = match decode_file(&bytes, &columns::schema_for_version(file.schema)) {
         Ok((rows, Ok(()))) => Some(rows),
         Ok((rows, Err(reason))) => {
             altered(reason);
@@ -175,15 +186,15 @@ fn read(table: &Path, CommittedFile { file, sha256 }: &CommittedFile) -> FileRea
     (rows, findings)
 }
 
-fn altered(file: &DataFile, reason: String) -> Finding {
-    let (path, first, last) = (file.path.clone(), file.first, last(file));
+fn altered_file_finding(file: &DataFile, reason: String) -> Finding {
+    let (path, first, last) = (file.path.clone(), file.first, last_record_index(file));
     Finding::FileAltered { path, first, last, reason }
 }
 
 impl RecordVerifier<'_> {
     /// Verifies one file. If its records disagree with the log, reports that and continues from the
     /// log's position, so that one alteration is reported only once.
-    fn file(
+    fn verify_file(
         &mut self,
         CommittedFile { file, .. }: &CommittedFile,
         (rows, findings): FileReadResult,
@@ -191,110 +202,140 @@ impl RecordVerifier<'_> {
         let before = self.report.findings.len();
         self.report.findings.extend(findings);
         if let Some(batches) = rows {
-            self.records(file, &batches);
+            self.verify_file_records(file, &batches);
         }
         let steps =
             self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end())));
-        steps.for_each(|(_, step)| self.said.advance(step));
-        if self.log.steps.contains_key(&file.end()) && self.position != self.said {
+        steps.for_each(|(_, step)| self.committed.advance(step));
+        if self.log.steps.contains_key(&file.end()) && self.position != self.committed {
             // Skip this if a record, a column or the file itself was already reported.
             if self.report.findings.len() == before {
                 self.report.findings.push(Finding::Commit {
                     path: file.path.clone(),
                     first: file.first,
-                    last: last(file),
+                    last: last_record_index(file),
                 });
             }
-            self.position.clone_from(&self.said);
+            self.position.clone_from(&self.committed);
         }
-        self.check_seals();
+        self.check_checkpoints();
     }
 
-    fn check_seals(&mut self) {
-        self.seals.check(&self.position, &mut self.sealed, &mut self.report.findings);
+    fn check_checkpoints(&mut self) {
+        self.checkpoints.check_position(
+            &self.position,
+            &mut self.sealed,
+            &mut self.report.findings,
+        );
     }
 
-    fn altered(&mut self, file: &DataFile, reason: String) {
-        self.report.findings.push(altered(file, reason));
+    fn report_altered_file(&mut self, file: &DataFile, reason: String) {
+        self.report.findings.push(altered_file_finding(file, reason));
     }
 
-    fn records(&mut self, file: &DataFile, batches: &[RecordBatch]) {
+    fn verify_file_records(&mut self, file: &DataFile, batches: &[RecordBatch]) {
         let before = self.report.findings.len();
         let rows: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
         if rows != file.count {
             let reason = format!("it has {rows} records, {} were committed", file.count);
-            self.altered(file, reason);
+            self.report_altered_file(file, reason);
         }
-        let bytes: u64 = batches.iter().map(bytes_of_records).sum();
+        let bytes: u64 = batches.iter().map(total_record_bytes).sum();
         if let Some(said) = file.record_bytes.filter(|said| *said != bytes) {
             let reason = format!("its records have {bytes} bytes, the log says {said}");
-            self.altered(file, reason);
+            self.report_altered_file(file, reason);
         }
         for batch in batches {
-            self.batch(file, batch);
+            self.verify_batch(file, batch);
         }
         self.report.records += rows;
         let new = self.report.findings.len() - before;
         if new > FINDINGS_PER_FILE_MAX {
             self.report.findings.truncate(before + FINDINGS_PER_FILE_MAX);
-            self.altered(file, format!("{} more findings in it", new - FINDINGS_PER_FILE_MAX));
+            self.report_altered_file(
+                file,
+                format!("{} more findings in it", new - FINDINGS_PER_FILE_MAX),
+            );
         }
     }
 
-    fn batch(&mut self, file: &DataFile, batch: &RecordBatch) {
+    fn verify_batch(&mut self, file: &DataFile, batch: &RecordBatch) {
         let (Some(sources), Some(chains), Some(records)) = (
-            column::<StringArray>(batch, "source"),
-            binary(batch, "chain"),
-            binary(batch, "record"),
+            typed_column::<StringArray>(batch, "source"),
+            binary_column(batch, "chain"),
+            binary_column(batch, "record"),
         ) else {
-            return self.altered(file, "it lacks the columns source, chain or record".to_owned());
+            return self.report_altered_file(
+                file,
+                "it lacks the columns source, chain or record".to_owned(),
+            );
         };
-        let received = column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
+        let received = typed_column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
         let mut rows = Vec::with_capacity(batch.num_rows());
         for row in 0..batch.num_rows() {
             let index = self.position.frontier.size();
             // A merged file has checkpoints inside; the one at its end is checked after it.
             if index > file.first {
-                self.check_seals();
+                self.check_checkpoints();
             }
             let place = RecordLocation { file, index };
             let (bytes, chain) = (records.value(row), chains.value(row));
             self.position.frontier.push(merkle::leaf(bytes));
             let Some(chain) = ChainHash::from_slice(chain) else {
-                self.record(&place, sources.value(row), 0, "its chain hash was edited".to_owned());
+                self.report_bad_record(
+                    &place,
+                    sources.value(row),
+                    0,
+                    "its chain hash was edited".to_owned(),
+                );
                 continue;
             };
             match Record::decode(bytes) {
                 Ok(record) => {
-                    let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
+                    let mut orders = self.log.erasures.iter().map(|erasure| &erasure.order);
                     if detachable::is_bare(bytes)
                         && !orders.any(|order| order.covers(index, &record))
                     {
                         let what =
                             "its text and values were removed without an erasure order".to_owned();
-                        self.record(&place, &record.source, record.seq, what);
+                        self.report_bad_record(&place, &record.source, record.seq, what);
                     }
-                    self.follow(&place, &record, bytes, chain);
+                    self.check_chain_link(&place, &record, bytes, chain);
                     let mut new = RecordRow::new(place.index, &record, bytes.to_vec(), &chain.0);
-                    new.received_at = received.map(|times| self.received(index, times, row));
+                    new.received_at =
+                        received.map(|times| self.plausible_receive_time(index, times, row));
                     rows.push(new);
                 }
-                Err(error) => self.record(&place, sources.value(row), 0, error.to_string()),
+                Err(error) => {
+                    self.report_bad_record(&place, sources.value(row), 0, error.to_string())
+                }
             }
         }
         if rows.len() == batch.num_rows() {
-            self.columns(file, batch, &rows);
+            self.check_columns(file, batch, &rows);
         }
     }
 
     /// Returns a record's receive time if the checkpoints make it plausible, and `i64::MIN`
     /// otherwise. It is the only column that the record's bytes do not determine.
-    fn received(&self, index: u64, times: &TimestampMicrosecondArray, row: usize) -> i64 {
+    fn plausible_receive_time(
+        &self,
+        index: u64,
+        times: &TimestampMicrosecondArray,
+        row: usize,
+    ) -> i64 {
         let said = times.is_valid(row).then(|| times.value(row));
-        said.filter(|at| self.seals.received(index).contains(at)).unwrap_or(i64::MIN)
+        said.filter(|at| self.checkpoints.plausible_receive_times(index).contains(at))
+            .unwrap_or(i64::MIN)
     }
 
-    fn record(&mut self, place: &RecordLocation<'_>, source: &str, seq: u64, reason: String) {
+    fn report_bad_record(
+        &mut self,
+        place: &RecordLocation<'_>,
+        source: &str,
+        seq: u64,
+        reason: String,
+    ) {
         self.report.findings.push(Finding::Record {
             path: place.file.path.clone(),
             index: place.index,
@@ -306,7 +347,7 @@ impl RecordVerifier<'_> {
 
     /// Checks the record's chain link, then continues from the stored hash so that each break is
     /// reported once.
-    fn follow(
+    fn check_chain_link(
         &mut self,
         place: &RecordLocation<'_>,
         record: &Record,
@@ -316,7 +357,7 @@ impl RecordVerifier<'_> {
         let (source, seq) = (&record.source, record.seq);
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
         if let Err(error) = head.accept(ChainedRecordRef { seq, bytes, chain }) {
-            self.record(place, source, seq, broken(&error));
+            self.report_bad_record(place, source, seq, describe_chain_error(&error));
             head = ChainState { seq, chain };
         }
         self.position.heads.insert(source.clone(), head);
@@ -326,27 +367,28 @@ impl RecordVerifier<'_> {
         if let RecordBody::ControlEvent(event) = &record.body
             && source.starts_with(CONTROL_PLANE_PREFIX)
         {
-            self.diverged.extend(diverged(event));
-            self.heads.meet(source, event);
-            self.report.left_out.extend(left_out(source, event));
+            self.diverged.extend(divergence_finding(event));
+            self.heads.check_event(source, event);
+            self.report.oversized_events.extend(describe_oversized_event(source, event));
         }
     }
 
     /// Checks that every column agrees with the canonical bytes.
-    fn columns(&mut self, file: &DataFile, batch: &RecordBatch, rows: &[RecordRow]) {
-        let expected = match columns::batch_of(file.schema, rows) {
+    fn check_columns(&mut self, file: &DataFile, batch: &RecordBatch, rows: &[RecordRow]) {
+        let expected = match columns::to_batch_for_version(file.schema, rows) {
             Ok(expected) => expected,
-            Err(error) => return self.altered(file, error.to_string()),
+            Err(error) => return self.report_altered_file(file, error.to_string()),
         };
         let names = |batch: &RecordBatch| -> Vec<String> {
             batch.schema().fields().iter().map(|field| field.name().clone()).collect()
         };
         if names(batch) != names(&expected) {
-            return self.altered(file, "its columns are not those of the lake".to_owned());
+            return self
+                .report_altered_file(file, "its columns are not those of the lake".to_owned());
         }
         let earlier = || {
-            let rows: Vec<RecordRow> = rows.iter().map(RecordRow::unbounded).collect();
-            columns::batch_of(file.schema, &rows).ok()
+            let rows: Vec<RecordRow> = rows.iter().map(RecordRow::to_legacy_row).collect();
+            columns::to_batch_for_version(file.schema, &rows).ok()
         };
         for ((position, found), name) in batch.columns().iter().enumerate().zip(names(&expected)) {
             let expected = expected.column(position);
@@ -375,7 +417,7 @@ impl RecordVerifier<'_> {
 }
 
 /// Returns a finding if the event is a node's report of diverged records.
-fn diverged(event: &ControlEvent) -> Option<Finding> {
+fn divergence_finding(event: &ControlEvent) -> Option<Finding> {
     if event.kind != "records_diverged" {
         return None;
     }
@@ -386,7 +428,7 @@ fn diverged(event: &ControlEvent) -> Option<Finding> {
 }
 
 /// Describes the event if it was recorded without its content.
-fn left_out(source: &str, event: &ControlEvent) -> Option<String> {
+fn describe_oversized_event(source: &str, event: &ControlEvent) -> Option<String> {
     // Avoid parsing real payloads, which may be long.
     if event.payload.len() > LEFT_OUT_PAYLOAD_BYTES_MAX || !event.payload.contains(LEFT_OUT_FIELD) {
         return None;
@@ -405,11 +447,11 @@ struct RecordLocation<'a> {
     index: u64,
 }
 
-fn last(file: &DataFile) -> u64 {
+fn last_record_index(file: &DataFile) -> u64 {
     file.end().saturating_sub(1)
 }
 
-fn broken(error: &ChainError) -> String {
+fn describe_chain_error(error: &ChainError) -> String {
     match error {
         ChainError::Hole { expected, found } if found > expected => {
             format!(
@@ -430,7 +472,7 @@ fn broken(error: &ChainError) -> String {
 pub(super) type DecodedFile = (Vec<RecordBatch>, Result<(), String>);
 
 /// Reads a file that should have the schema `expected`.
-pub(super) fn decode(bytes: &Bytes, expected: &Schema) -> Result<DecodedFile, String> {
+pub(super) fn decode_file(bytes: &Bytes, expected: &Schema) -> Result<DecodedFile, String> {
     let text = |error: &dyn std::fmt::Display| format!("it cannot be read: {error}");
     let read = || {
         // Read it as queries do, locating pages by the page index.
@@ -447,10 +489,10 @@ pub(super) fn decode(bytes: &Bytes, expected: &Schema) -> Result<DecodedFile, St
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(text(&"its structure is damaged")))
 }
 
-fn column<'a, T: 'static>(batch: &'a RecordBatch, name: &str) -> Option<&'a T> {
+fn typed_column<'a, T: 'static>(batch: &'a RecordBatch, name: &str) -> Option<&'a T> {
     batch.column_by_name(name)?.as_any().downcast_ref()
 }
 
-fn binary<'a>(batch: &'a RecordBatch, name: &str) -> Option<&'a BinaryArray> {
-    column::<BinaryArray>(batch, name).filter(|array| array.null_count() == 0)
+fn binary_column<'a>(batch: &'a RecordBatch, name: &str) -> Option<&'a BinaryArray> {
+    typed_column::<BinaryArray>(batch, name).filter(|array| array.null_count() == 0)
 }

@@ -26,7 +26,7 @@ struct Place(Arc<Unreliable>);
 
 impl Place {
     fn bucket(&self) -> Bucket {
-        Bucket::of("s3://audit", Arc::<Unreliable>::clone(&self.0)).expect("a bucket")
+        Bucket::from_store("s3://audit", Arc::<Unreliable>::clone(&self.0)).expect("a bucket")
     }
 
     async fn try_open(&self, files: &Files, cadence: CommitIntervals) -> Result<Lake, LakeError> {

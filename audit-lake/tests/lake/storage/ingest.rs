@@ -113,7 +113,7 @@ async fn queued_batches_of_all_sources_share_one_commit() {
         pending.push(ingest.submit(name, None, framed).await.expect("queued"));
     }
     for pending in pending {
-        assert_eq!(pending.committed().await, Ok(4));
+        assert_eq!(pending.wait_for_commit().await, Ok(4));
     }
     assert_eq!(count(&lake).await, "12");
     assert_eq!(parquet_files(&files.lake()).len(), 1);
@@ -137,7 +137,7 @@ async fn source_at_its_byte_limit_triggers_an_early_commit() {
         pending.push(ingest.submit(name, None, framed).await.expect("queued"));
     }
     for pending in pending {
-        let committed = tokio::time::timeout(Duration::from_secs(120), pending.committed());
+        let committed = tokio::time::timeout(Duration::from_secs(120), pending.wait_for_commit());
         committed.await.expect("long before the hour").expect("committed");
     }
     assert_eq!(parquet_files(&files.lake()).len(), 1, "as much of two sources waited");
@@ -184,7 +184,7 @@ async fn killed_lake_keeps_acknowledged_records_and_drops_uncommitted_ones() {
     let never = edge.statements(2);
     let pending = ingest.submit("edge-1", None, never.clone()).await.expect("queued");
     lake.abort().await;
-    assert_eq!(pending.committed().await, Err(IngestError::Stopping));
+    assert_eq!(pending.wait_for_commit().await, Err(IngestError::Stopping));
     drop(ingest);
     let lake = files.open().await;
     assert_eq!(lake.ingest().resume("edge-1").await.expect("resumed").seq, 4);
@@ -239,7 +239,12 @@ async fn moved_edge_may_still_ship_records_of_its_previous_environment() {
     append(&lake, "edge-1", edge.statements(1)).await.expect("while it served prod");
     let submit = async |source: &str, framed| {
         let dev = "dev".parse().expect("a name");
-        lake.ingest().submit(source, Some(dev), framed).await.expect("queued").committed().await
+        lake.ingest()
+            .submit(source, Some(dev), framed)
+            .await
+            .expect("queued")
+            .wait_for_commit()
+            .await
     };
     assert_eq!(submit("edge-1", edge.statements(1)).await, Ok(4));
     let refused = submit("edge-2", Source::new("edge-2").statements(1)).await;

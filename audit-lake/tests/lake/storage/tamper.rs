@@ -367,7 +367,7 @@ async fn external_checkpoint_reveals_a_rollback_of_table_and_checkpoints() {
     let report = verify_with(
         &files.lake(),
         &keys,
-        VerifyOptions { kept: &[kept], ..VerifyOptions::default() },
+        VerifyOptions { external: &[kept], ..VerifyOptions::default() },
     )
     .expect("verified");
     let expected = [
@@ -438,7 +438,7 @@ async fn oversized_event_without_content_is_listed_but_is_not_tampering() {
     let records = Source::new("control-plane:1").records([event(1, "x", payload)]);
     let report = verify_lake(&filled_lake(vec![("control-plane:1", records)]).await);
     assert!(report.is_intact(), "{report}");
-    let [said] = &report.left_out[..] else { panic!("{report}") };
+    let [said] = &report.oversized_events[..] else { panic!("{report}") };
     assert!(
         said.contains("event 1 of control-plane:1") && said.contains("25094730 bytes"),
         "{said}"
