@@ -18,11 +18,11 @@ use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
-use crate::commands::approvals::wait_for;
-use crate::failure::{Failure, Result, chain, file};
+use crate::commands::approvals::wait_for_decision;
+use crate::failure::{Failure, Result, chain, file_error};
 use crate::known_nodes;
-use crate::output::note;
-use crate::settings::{ClientSettings, claims};
+use crate::output::print_note;
+use crate::settings::{ClientSettings, decode_claims};
 
 /// Timeout for one connection attempt.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub(crate) struct BearerInterceptor(watch::Receiver<MetadataValue<Ascii>>);
 
-fn bearer(token: &str) -> Result<MetadataValue<Ascii>> {
+fn bearer_header(token: &str) -> Result<MetadataValue<Ascii>> {
     let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
         .parse()
         .map_err(|_| Failure::usage("the token contains invalid characters; paste it again"))?;
@@ -46,21 +46,22 @@ fn bearer(token: &str) -> Result<MetadataValue<Ascii>> {
 }
 
 impl BearerInterceptor {
-    async fn of(settings: &ClientSettings) -> Result<Self> {
-        let (mut token, settings) = (settings.session().await?, settings.clone());
-        let (current, receiver) = watch::channel(bearer(&token)?);
+    async fn from_settings(settings: &ClientSettings) -> Result<Self> {
+        let (mut token, settings) = (settings.session_token().await?, settings.clone());
+        let (current, receiver) = watch::channel(bearer_header(&token)?);
         tokio::spawn(async move {
             let mut pause = RENEWAL_CHECK_EVERY;
             while tokio::time::timeout(pause, current.closed()).await.is_err() {
                 pause = RENEWAL_CHECK_EVERY;
-                if claims(&token).is_some_and(|it| !it.is_fresh()) {
+                if decode_claims(&token).is_some_and(|it| !it.is_fresh()) {
                     let is_exiting = settings.renewal.lock().await;
                     if *is_exiting {
                         return;
                     }
                     // If this fails until the token expires, the next call reports it.
-                    (token, pause) = (settings.session().await.unwrap_or(token), RENEWAL_PAUSE);
-                    let _ = bearer(&token).map(|it| current.send(it));
+                    (token, pause) =
+                        (settings.session_token().await.unwrap_or(token), RENEWAL_PAUSE);
+                    let _ = bearer_header(&token).map(|it| current.send(it));
                 }
             }
         });
@@ -84,24 +85,24 @@ pub(crate) type AdminClient =
 
 /// Connects to the admin service. Logs in first if this machine has a login key and no valid token.
 pub(crate) async fn connect(settings: &ClientSettings) -> Result<AdminClient> {
-    let bearer = BearerInterceptor::of(settings).await?;
-    let channel = channel(settings).await?;
+    let bearer = BearerInterceptor::from_settings(settings).await?;
+    let channel = open_channel(settings).await?;
     Ok(AdminServiceClient::with_interceptor(channel, bearer)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
 /// Connects to the admin service without a token, in order to log in.
-pub(crate) async fn anonymous(
+pub(crate) async fn connect_anonymous(
     settings: &ClientSettings,
 ) -> Result<AdminServiceClient<RetryingChannel>> {
-    Ok(AdminServiceClient::new(channel(settings).await?))
+    Ok(AdminServiceClient::new(open_channel(settings).await?))
 }
 
-async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
+async fn open_channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     let list = known_nodes::urls(settings)?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
     for url in endpoints::urls(&list) {
-        reached = connected(url, &endpoint(settings, url, &list)?).await;
+        reached = connect_endpoint(url, &build_endpoint(settings, url, &list)?).await;
         if reached.is_ok() {
             break;
         }
@@ -111,7 +112,7 @@ async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     let [first, _, ..] = endpoints::urls(&list).collect::<Vec<_>>()[..] else {
         return Ok(channel.into());
     };
-    let endpoint = endpoint(settings, first, &list)?;
+    let endpoint = build_endpoint(settings, first, &list)?;
     let places = KnownEndpoints::default();
     Ok(RetryingChannel::new(channel, move || {
         places.ask_another();
@@ -120,9 +121,9 @@ async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
 }
 
 /// Builds the endpoint for one URL of `list`. Any control plane node may answer at that URL.
-fn endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<Endpoint> {
+fn build_endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<Endpoint> {
     let ca_path = settings.ca()?;
-    let ca = std::fs::read(ca_path).map_err(|error| file(ca_path, error))?;
+    let ca = std::fs::read(ca_path).map_err(|error| file_error(ca_path, error))?;
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
     // C6: the peer receives our token, so it must prove that it is the control plane.
@@ -135,9 +136,9 @@ fn endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<Endpoint
         .keep_alive_timeout(KEEP_ALIVE))
 }
 
-async fn connected(url: &str, endpoint: &Endpoint) -> Result<Channel> {
+async fn connect_endpoint(url: &str, endpoint: &Endpoint) -> Result<Channel> {
     endpoint.connect().await.map_err(|error| {
-        Failure::no(format!(
+        Failure::other(format!(
             "the control plane at {url} cannot be reached: {}; check that it is running and that WRIT_CA names its CA",
             chain(&error)
         ))
@@ -149,16 +150,16 @@ pub(crate) type ClusterClient =
     ClusterServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// Connects to the cluster membership service.
-pub(crate) async fn cluster(settings: &ClientSettings) -> Result<ClusterClient> {
-    let bearer = BearerInterceptor::of(settings).await?;
-    Ok(ClusterServiceClient::with_interceptor(channel(settings).await?, bearer))
+pub(crate) async fn connect_cluster(settings: &ClientSettings) -> Result<ClusterClient> {
+    let bearer = BearerInterceptor::from_settings(settings).await?;
+    Ok(ClusterServiceClient::with_interceptor(open_channel(settings).await?, bearer))
 }
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
-pub(crate) async fn joining(
+pub(crate) async fn connect_to_join(
     settings: &ClientSettings,
 ) -> Result<ClusterServiceClient<RetryingChannel>> {
-    Ok(ClusterServiceClient::new(channel(settings).await?))
+    Ok(ClusterServiceClient::new(open_channel(settings).await?))
 }
 
 /// Returns the database that `NAME` or `ENVIRONMENT/NAME` refers to, among those that the caller may see.
@@ -170,31 +171,31 @@ pub(crate) async fn find_database(
     Ok(database_reference::resolve(reference, all, |it| (&it.environment, &it.name))?)
 }
 
-/// Submits one command. See [`once_approved`] for a command that needs a second administrator.
+/// Submits one command. See [`submit_with_approval`] for a command that needs a second administrator.
 pub(crate) async fn submit(
     admin: &mut AdminClient,
     command: v1::command::Command,
 ) -> Result<v1::SubmitReply> {
     let command = v1::Command { command: Some(command) };
-    once_approved(admin, false, async |admin| admin.submit(command.clone()).await).await
+    submit_with_approval(admin, false, async |admin| admin.submit(command.clone()).await).await
 }
 
 /// Returns the id of the request that a call has made for a second administrator. The id is empty if the
 /// call must be repeated with a plan.
-pub(crate) fn awaited_request(status: &tonic::Status) -> Option<&str> {
+pub(crate) fn pending_request_id(status: &tonic::Status) -> Option<&str> {
     status.metadata().get(APPROVAL_KEY)?.to_str().ok()
 }
 
 /// Makes a change that may need a second administrator. On a terminal, or if `wait` is set, waits until the approval has
 /// made the change. Otherwise fails with the request's id.
-pub(crate) async fn once_approved(
+pub(crate) async fn submit_with_approval(
     admin: &mut AdminClient,
     wait: bool,
     call: impl AsyncFn(&mut AdminClient) -> CallResult<v1::SubmitReply>,
 ) -> Result<v1::SubmitReply> {
     let approval = match call(admin).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => approved(admin, wait, status).await?,
+        Err(status) => wait_for_approval(admin, wait, status).await?,
     };
     match approval.config().filter(|it| it.applies_on_approval) {
         Some(made) => Ok(v1::SubmitReply {
@@ -207,14 +208,14 @@ pub(crate) async fn once_approved(
     }
 }
 
-/// Like [`once_approved`], for a call that returns a secret. It is repeated after the approval.
-pub(crate) async fn secret_once_approved<T>(
+/// Like [`submit_with_approval`], for a call that returns a secret. It is repeated after the approval.
+pub(crate) async fn fetch_approved_secret<T>(
     admin: &mut AdminClient,
     call: impl AsyncFn(&mut AdminClient) -> CallResult<T>,
 ) -> Result<T> {
     match call(admin).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => approved(admin, false, status).await?,
+        Err(status) => wait_for_approval(admin, false, status).await?,
     };
     Ok(call(admin).await?.into_inner())
 }
@@ -222,21 +223,21 @@ pub(crate) async fn secret_once_approved<T>(
 /// The result of a call to the control plane.
 pub(crate) type CallResult<T> = std::result::Result<tonic::Response<T>, tonic::Status>;
 
-/// Waits for the approval of the request that `status` names, as [`once_approved`] does.
-pub(crate) async fn approved(
+/// Waits for the approval of the request that `status` names, as [`submit_with_approval`] does.
+pub(crate) async fn wait_for_approval(
     admin: &mut AdminClient,
     wait: bool,
     status: tonic::Status,
 ) -> Result<v1::Approval> {
-    let Some(id) = awaited_request(&status).filter(|_| wait || std::io::stderr().is_terminal())
+    let Some(id) = pending_request_id(&status).filter(|_| wait || std::io::stderr().is_terminal())
     else {
         return Err(status.into());
     };
-    note(&format!("This change needs a second administrator: writ approvals approve {id}"));
-    let approval = wait_for(admin, id).await?;
+    print_note(&format!("This change needs a second administrator: writ approvals approve {id}"));
+    let approval = wait_for_decision(admin, id).await?;
     match approval.status() {
         v1::ApprovalStatus::Granted | v1::ApprovalStatus::Used => Ok(approval),
-        _ => Err(Failure::no(format!(
+        _ => Err(Failure::other(format!(
             "nothing has changed, because {id} has ended: {}",
             approval.ended_reason
         ))),

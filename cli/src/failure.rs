@@ -5,7 +5,7 @@ use std::fmt;
 
 pub(crate) use writ_node::error_chain as chain;
 
-use crate::output::printable;
+use crate::output::escape_unprintable;
 
 /// The result of a command.
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
@@ -28,7 +28,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// Creates a failure for something that was refused, not found or unreachable. Exit code 1.
-    pub(crate) fn no(message: impl Into<String>) -> Self {
+    pub(crate) fn other(message: impl Into<String>) -> Self {
         Self { code: 1, message: message.into() }
     }
 
@@ -38,7 +38,7 @@ impl Failure {
     }
 
     /// The process exit code.
-    pub(crate) fn code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         self.code
     }
 }
@@ -46,7 +46,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Keep the message on one line, even if a library's message has several.
-        let message = printable(&self.message);
+        let message = escape_unprintable(&self.message);
         let mut lines = message.lines().map(str::trim).filter(|line| !line.is_empty());
         f.write_str(lines.next().unwrap_or("failed without a message"))?;
         lines.try_for_each(|line| write!(f, "; {line}"))
@@ -55,13 +55,13 @@ impl fmt::Display for Failure {
 
 impl From<writ_lake_client::LakeError> for Failure {
     fn from(error: writ_lake_client::LakeError) -> Self {
-        Self::no(error.0)
+        Self::other(error.0)
     }
 }
 
 impl From<writ_model::database_reference::ReferenceError> for Failure {
     fn from(error: writ_model::database_reference::ReferenceError) -> Self {
-        Self::no(error.to_string())
+        Self::other(error.to_string())
     }
 }
 
@@ -73,27 +73,29 @@ impl From<tonic::Status> for Failure {
             tonic::Code::Unauthenticated => {
                 let has_advice = message.contains("get a new one");
                 let advice = if has_advice { "" } else { "; get a new one with `writ login`" };
-                Self::no(format!("the control plane does not accept this token: {message}{advice}"))
+                Self::other(format!(
+                    "the control plane does not accept this token: {message}{advice}"
+                ))
             }
-            tonic::Code::Unavailable => Self::no(format!(
+            tonic::Code::Unavailable => Self::other(format!(
                 "the control plane cannot be reached: {}; check WRIT_CONTROL_PLANE and that the control plane is running",
                 chain(&status)
             )),
             _ if message.is_empty() => {
-                Self::no(format!("the control plane answered {}", status.code()))
+                Self::other(format!("the control plane answered {}", status.code()))
             }
-            _ => Self::no(message),
+            _ => Self::other(message),
         }
     }
 }
 
 /// Creates a failure for an operation on the file at `path`.
-pub(crate) fn file(path: &std::path::Path, error: impl fmt::Display) -> Failure {
-    Failure::no(format!("{}: {error}", path.display()))
+pub(crate) fn file_error(path: &std::path::Path, error: impl fmt::Display) -> Failure {
+    Failure::other(format!("{}: {error}", path.display()))
 }
 
 /// Returns the candidate that `word` is probably a misspelling of.
-pub(crate) fn nearest<'a>(
+pub(crate) fn closest_spelling<'a>(
     word: &str,
     candidates: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {
@@ -108,7 +110,7 @@ pub(crate) fn with_suggestion(message: &str) -> String {
     };
     let mut quoted = rest.split('`').skip(1).step_by(2);
     let unknown = quoted.next().unwrap_or_default();
-    match nearest(unknown, quoted) {
+    match closest_spelling(unknown, quoted) {
         Some(meant) => format!("{before}unknown key `{unknown}`; did you mean `{meant}`?"),
         None => format!("{before}unknown key {rest}"),
     }
@@ -119,15 +121,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_one_line() {
-        assert_eq!(Failure::no("a\n  b\n\n").to_string(), "a; b");
-        assert_eq!(Failure::no("").to_string(), "failed without a message");
+    fn a_failure_message_is_joined_into_one_line() {
+        assert_eq!(Failure::other("a\n  b\n\n").to_string(), "a; b");
+        assert_eq!(Failure::other("").to_string(), "failed without a message");
     }
 
     #[test]
-    fn the_exit_code_tells_usage_from_no() {
-        assert_eq!(Failure::from(tonic::Status::invalid_argument("x")).code(), 2);
-        assert_eq!(Failure::from(tonic::Status::permission_denied("x")).code(), 1);
-        assert_eq!(Failure::from(tonic::Status::not_found("x")).code(), 1);
+    fn usage_errors_exit_with_2_and_other_failures_with_1() {
+        assert_eq!(Failure::from(tonic::Status::invalid_argument("x")).exit_code(), 2);
+        assert_eq!(Failure::from(tonic::Status::permission_denied("x")).exit_code(), 1);
+        assert_eq!(Failure::from(tonic::Status::not_found("x")).exit_code(), 1);
     }
 }

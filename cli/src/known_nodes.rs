@@ -17,7 +17,7 @@ const FILE: &str = "nodes";
 /// The longest time that asking for the nodes may add to a command.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn read() -> String {
+fn read_saved_urls() -> String {
     private_path(FILE).ok().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
 }
 
@@ -25,7 +25,8 @@ fn read() -> String {
 pub(crate) fn urls(settings: &ClientSettings) -> Result<String> {
     let (configured, known) = (settings.control_plane()?, KnownEndpoints::default());
     if settings.is_saved_cluster()
-        && let Some((_, nodes)) = read().split_once('\n').filter(|(key, _)| *key == configured)
+        && let Some((_, nodes)) =
+            read_saved_urls().split_once('\n').filter(|(key, _)| *key == configured)
     {
         known.learn(endpoints::urls(nodes).map(str::to_owned).collect());
     }
@@ -41,7 +42,7 @@ pub(crate) async fn refresh(settings: &ClientSettings, channel: &Channel) {
     let mut cluster = ClusterServiceClient::new(channel.clone());
     if let Ok(Ok(reply)) = tokio::time::timeout(ASK_TIMEOUT, cluster.show_ca(v1::Empty {})).await {
         let text = format!("{configured}\n{}", reply.into_inner().urls.join(","));
-        if text != read() {
+        if text != read_saved_urls() {
             let _ = private_path(FILE).and_then(|path| write_private(&path, &text));
         }
     }

@@ -7,7 +7,7 @@ use crate::failure::{Failure, Result};
 /// A writer that escapes control characters, so that input from peers and clients cannot forge a
 /// log line.
 struct SingleLineWriter<W> {
-    to: W,
+    inner: W,
     /// True if the subscriber emits ANSI colours, whose escape sequences are then kept.
     colours: bool,
 }
@@ -23,7 +23,7 @@ impl<W: Write> Write for SingleLineWriter<W> {
         for (at, byte) in line.iter().enumerate() {
             let is_plain = match byte {
                 b'\t' => true,
-                b'\x1b' => self.colours && is_colour(&line[at + 1..]),
+                b'\x1b' => self.colours && is_colour_sequence(&line[at + 1..]),
                 byte => !byte.is_ascii_control(),
             };
             if is_plain {
@@ -35,17 +35,17 @@ impl<W: Write> Write for SingleLineWriter<W> {
         written.extend(end);
         // Drop the line if the write fails. The subscriber would report the error to the same
         // stream, and panic in the task that logged.
-        let _ = self.to.write_all(&written);
+        let _ = self.inner.write_all(&written);
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.inner.flush()
     }
 }
 
 /// Returns true if the bytes after an escape character form an SGR (colour or style) sequence.
-fn is_colour(rest: &[u8]) -> bool {
+fn is_colour_sequence(rest: &[u8]) -> bool {
     let digits = |rest: &[u8]| rest.iter().position(|b| !matches!(b, b'0'..=b'9' | b';'));
     rest.strip_prefix(b"[").is_some_and(|rest| digits(rest).is_some_and(|end| rest[end] == b'm'))
 }
@@ -62,7 +62,7 @@ pub(crate) fn start(is_server: bool) -> Result<()> {
     let colours = io::stderr().is_terminal();
     let logging = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(move || SingleLineWriter { to: io::stderr(), colours })
+        .with_writer(move || SingleLineWriter { inner: io::stderr(), colours })
         .with_ansi(colours);
     match std::env::var("WRIT_LOG_FORMAT").as_deref() {
         Err(_) | Ok("" | "text") => logging.with_target(false).init(),
@@ -97,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_makes_no_line_of_its_own() {
+    fn newlines_in_logged_values_cannot_forge_a_log_line() {
         let written = Written::default();
         let to = written.clone();
-        let lines = move || SingleLineWriter { to: to.clone(), colours: false };
+        let lines = move || SingleLineWriter { inner: to.clone(), colours: false };
         let subscriber = tracing_subscriber::fmt().with_writer(lines).with_ansi(false);
         tracing::subscriber::with_default(subscriber.finish(), || {
             let reason = "no\n2026-12-23T00:00:00Z \u{1b}[31mINFO the control plane answers\r";
@@ -113,19 +113,19 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_no_error_for_who_logs() {
+    fn log_write_errors_are_ignored() {
         let mut full: &mut [u8] = &mut [];
         assert!(full.write_all(b"stopping\n").is_err(), "control");
-        SingleLineWriter { to: full, colours: false }
+        SingleLineWriter { inner: full, colours: false }
             .write_all(b"stopping\n")
             .expect("passed over");
     }
 
     #[test]
-    fn colours_stay_and_nothing_else_moves_the_cursor() {
+    fn colour_codes_are_kept_and_other_control_sequences_are_escaped() {
         let mut written = Vec::new();
         let event = b"\x1b[2m12:00\x1b[0m said \x1b[1A\x1b[2K\x07\n";
-        SingleLineWriter { to: &mut written, colours: true }.write_all(event).expect("written");
+        SingleLineWriter { inner: &mut written, colours: true }.write_all(event).expect("written");
         assert_eq!(written, b"\x1b[2m12:00\x1b[0m said \\x1b[1A\\x1b[2K\\x07\n");
     }
 }

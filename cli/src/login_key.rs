@@ -24,45 +24,45 @@ pub(crate) struct LoginKey {
 
 impl LoginKey {
     /// Generates a new key.
-    pub(crate) fn fresh() -> Result<Self> {
-        Self::of(rand::random())
+    pub(crate) fn generate() -> Result<Self> {
+        Self::from_seed(rand::random())
     }
 
-    /// Parses a key serialized by [`LoginKey::text`].
-    pub(crate) fn read(text: &str) -> Result<Self> {
+    /// Parses a key serialized by [`LoginKey::to_hex`].
+    pub(crate) fn from_hex(text: &str) -> Result<Self> {
         let mut seed = [0; SEED_BYTES];
-        hex::decode_to_slice(text.trim(), &mut seed).map_err(|_| damaged())?;
-        Self::of(seed)
+        hex::decode_to_slice(text.trim(), &mut seed).map_err(|_| damaged_key_error())?;
+        Self::from_seed(seed)
     }
 
-    fn of(seed: [u8; SEED_BYTES]) -> Result<Self> {
-        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| damaged())?;
+    fn from_seed(seed: [u8; SEED_BYTES]) -> Result<Self> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| damaged_key_error())?;
         Ok(Self { seed, pair })
     }
 
     /// Serializes the secret seed as hex, for storage in a private file.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn to_hex(&self) -> String {
         hex::encode(self.seed)
     }
 
-    fn proof(&self, principal: &str) -> Result<String> {
+    fn sign_login_proof(&self, principal: &str) -> Result<String> {
         let principal = principal.parse::<PrincipalId>();
         let principal = principal.map_err(|error| Failure::usage(error.to_string()))?;
-        let pkcs8 = self.pair.to_pkcs8().map_err(|_| damaged())?;
+        let pkcs8 = self.pair.to_pkcs8().map_err(|_| damaged_key_error())?;
         let now = Timestamp(now_micros());
         key_proof::make(ProofPurpose::Login, &principal, now, KEY_ID, pkcs8.as_ref())
-            .map_err(|error| Failure::no(error.to_string()))
+            .map_err(|error| Failure::other(error.to_string()))
     }
 }
 
-fn damaged() -> Failure {
-    Failure::no(
+fn damaged_key_error() -> Failure {
+    Failure::other(
         "this machine's login key is damaged; ask for an invitation and run `writ login --invitation`",
     )
 }
 
 /// Redeems an invitation, which registers `key` as the invited user's login key.
-pub(crate) async fn redeem(
+pub(crate) async fn redeem_invitation(
     settings: &ClientSettings,
     invitation: &str,
     key: &LoginKey,
@@ -71,7 +71,7 @@ pub(crate) async fn redeem(
         invitation: writ_node::secret_of(invitation).to_owned(),
         public_key: key.pair.public_key().as_ref().to_vec(),
     };
-    Ok(client::anonymous(settings).await?.use_invitation(request).await?.into_inner())
+    Ok(client::connect_anonymous(settings).await?.use_invitation(request).await?.into_inner())
 }
 
 /// Logs in with `key`, and returns a new token.
@@ -80,9 +80,11 @@ pub(crate) async fn log_in(
     principal: &str,
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {
-    let request =
-        v1::LogInRequest { principal: principal.to_owned(), proof: key.proof(principal)? };
-    Ok(client::anonymous(settings).await?.log_in(request).await?.into_inner())
+    let request = v1::LogInRequest {
+        principal: principal.to_owned(),
+        proof: key.sign_login_proof(principal)?,
+    };
+    Ok(client::connect_anonymous(settings).await?.log_in(request).await?.into_inner())
 }
 
 #[cfg(test)]
@@ -90,10 +92,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_back() {
-        let key = LoginKey::fresh().expect("made");
-        let again = LoginKey::read(&format!("{}\n", key.text())).expect("read");
+    fn a_login_key_round_trips_through_hex() {
+        let key = LoginKey::generate().expect("made");
+        let again = LoginKey::from_hex(&format!("{}\n", key.to_hex())).expect("read");
         assert_eq!(key.pair.public_key().as_ref(), again.pair.public_key().as_ref());
-        assert!(LoginKey::read("hunter2").is_err());
+        assert!(LoginKey::from_hex("hunter2").is_err());
     }
 }

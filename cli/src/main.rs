@@ -48,22 +48,22 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     if let Err(failure) = logging::start(cli.command.is_server()) {
         eprintln!("writ: {failure}");
-        return ExitCode::from(failure.code());
+        return ExitCode::from(failure.exit_code());
     }
     #[cfg(feature = "server")]
     prepare_server(&cli.command);
     // An error means that another library has already installed the provider, which is fine.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let outcome = match runtime(&cli.command).build() {
+    let outcome = match runtime_builder(&cli.command).build() {
         Ok(runtime) => runtime.block_on(run(cli)),
-        Err(error) => Err(Failure::no(format!("cannot start the runtime: {error}"))),
+        Err(error) => Err(Failure::other(format!("cannot start the runtime: {error}"))),
     };
     match outcome {
         Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
         Ok(CommandOutcome::No) => ExitCode::from(1),
         Err(failure) => {
             eprintln!("writ: {failure}");
-            ExitCode::from(failure.code())
+            ExitCode::from(failure.exit_code())
         }
     }
 }
@@ -77,12 +77,12 @@ fn prepare_server(command: &Command) {
         let limit = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     }
-    if command.keeps_data() {
+    if command.writes_data_directory() {
         umask(rustix::fs::Mode::from_raw_mode(0o077));
     }
 }
 
-fn runtime(command: &Command) -> tokio::runtime::Builder {
+fn runtime_builder(command: &Command) -> tokio::runtime::Builder {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all();
     match command {
@@ -105,7 +105,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::ControlPlane(server) => planes::run_control_plane(server.config.as_deref()).await,
         Command::Edge(edge) => planes::run_edge(&edge).await,
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
-        Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
+        Command::LakeSql(sql) => planes::lake::run_sql_process(&sql.tables).await,
         #[cfg(not(feature = "server"))]
         Command::Init(_) | Command::Dev(_) => Err(planes::client_only()),
         #[cfg(feature = "server")]
@@ -113,7 +113,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Join(join) => setup::join(&settings, join).await,
         Command::Apply(apply) => apply::run(&settings, &apply).await,
         Command::Doctor => Ok(doctor::run(&settings).await),
-        Command::Health { address } => doctor::machine::health(address).await,
+        Command::Health { address } => doctor::machine::run_health_check(address).await,
         Command::ManPages { directory } => commands::completions::write_man_pages(&directory),
         #[cfg(feature = "server")]
         Command::Dev(dev) => dev::run(dev).await,
@@ -121,10 +121,10 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Logout => commands::auth::logout(&settings).await,
         Command::Whoami { database } => commands::auth::whoami(&settings, database).await,
         Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
-        Command::Console { print } => commands::auth::console(&settings, print).await,
+        Command::Console { print } => commands::auth::open_console(&settings, print).await,
         Command::Agent(agent) => commands::agents::run(&settings, agent).await,
         Command::Mcp(mcp) => commands::agents::mcp::run(&settings, mcp).await,
-        Command::Token(token) => commands::auth::token(&settings, token).await,
+        Command::Token(token) => commands::auth::run_token_command(&settings, token).await,
         Command::JoinToken(join) => setup::token::print_join_tokens(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
         Command::Migrate(migrate) => commands::connect::migrate::run(&settings, &migrate).await,

@@ -7,16 +7,16 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
 use time::OffsetDateTime;
 
-/// Prints a line on standard output like `println!`, but through [`line`].
+/// Prints a line on standard output like `println!`, but through [`print_line`].
 macro_rules! say {
-    ($($text:tt)*) => { $crate::output::line(&format!($($text)*)) };
+    ($($text:tt)*) => { $crate::output::print_line(&format!($($text)*)) };
 }
 pub(crate) use say;
 
-/// Prints a line on standard output, escaped by [`printable`]. Exits with 0 if the reader has
+/// Prints a line on standard output, escaped by [`escape_unprintable`]. Exits with 0 if the reader has
 /// closed the pipe (`… | head`), and with 1 on any other write error.
-pub(crate) fn line(text: &str) {
-    match writeln!(io::stdout(), "{}", printable(text)) {
+pub(crate) fn print_line(text: &str) {
+    match writeln!(io::stdout(), "{}", escape_unprintable(text)) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => {
@@ -27,8 +27,8 @@ pub(crate) fn line(text: &str) {
 }
 
 /// Prints a note on standard error.
-pub(crate) fn note(text: &str) {
-    eprintln!("{}", printable(text));
+pub(crate) fn print_note(text: &str) {
+    eprintln!("{}", escape_unprintable(text));
 }
 
 /// A progress reporter that prints at most one line every five seconds.
@@ -43,10 +43,10 @@ impl ProgressReporter {
         Self(std::time::Instant::now().into())
     }
 
-    pub(crate) fn say(&self, what: &str, done: u64, all: u64) {
+    pub(crate) fn report(&self, what: &str, done: u64, all: u64) {
         if self.0.get().elapsed() >= Self::SAID_EVERY {
             self.0.set(std::time::Instant::now());
-            note(&format!("{what} {done} of {all}"));
+            print_note(&format!("{what} {done} of {all}"));
         }
     }
 }
@@ -65,60 +65,67 @@ pub(crate) const CELL_CHARS_MAX: usize = 72;
 
 /// Prints `rows` (JSON objects) as JSON, or as a table of `columns` (title, key). An empty table is
 /// replaced by the message `none`.
-pub(crate) fn rows(format: OutputFormat, columns: &[(&str, &str)], rows: &[Value], none: &str) {
+pub(crate) fn print_rows(
+    format: OutputFormat,
+    columns: &[(&str, &str)],
+    rows: &[Value],
+    none: &str,
+) {
     match format {
-        OutputFormat::Json => document(&Value::Array(rows.to_vec())),
+        OutputFormat::Json => print_json(&Value::Array(rows.to_vec())),
         OutputFormat::Table if rows.is_empty() => say!("{none}"),
-        OutputFormat::Table => say!("{}", table(columns, rows)),
+        OutputFormat::Table => say!("{}", render_table(columns, rows)),
     }
 }
 
-/// Like [`rows`], but wraps long cells instead of truncating them. Use it for anything that a
+/// Like [`print_rows`], but wraps long cells instead of truncating them. Use it for anything that a
 /// reader confirms.
-pub(crate) fn whole_rows(
+pub(crate) fn print_rows_wrapped(
     format: OutputFormat,
     columns: &[(&str, &str)],
     all: &[Value],
     none: &str,
 ) {
     match format {
-        OutputFormat::Table if !all.is_empty() => say!("{}", table_of(columns, all, word)),
-        _ => rows(format, columns, all, none),
+        OutputFormat::Table if !all.is_empty() => {
+            say!("{}", render_table_with(columns, all, format_inline))
+        }
+        _ => print_rows(format, columns, all, none),
     }
 }
 
 /// Prints one object: as JSON, or as `title  value` lines of the `fields` that are not empty.
-pub(crate) fn object(format: OutputFormat, fields: &[(&str, &str)], value: &Value) {
+pub(crate) fn print_object(format: OutputFormat, fields: &[(&str, &str)], value: &Value) {
     match format {
-        OutputFormat::Json => document(value),
-        OutputFormat::Table => say!("{}", lines(fields, value)),
+        OutputFormat::Json => print_json(value),
+        OutputFormat::Table => say!("{}", render_fields(fields, value)),
     }
 }
 
 /// Prints a short sentence for people, or `value` for programs.
-pub(crate) fn sentence(format: OutputFormat, text: &str, value: &Value) {
+pub(crate) fn print_result(format: OutputFormat, text: &str, value: &Value) {
     match format {
-        OutputFormat::Json => document(value),
+        OutputFormat::Json => print_json(value),
         OutputFormat::Table => say!("{text}"),
     }
 }
 
 /// Prints a JSON document.
-pub(crate) fn document(value: &Value) {
+pub(crate) fn print_json(value: &Value) {
     let pretty = serde_json::to_string_pretty(value).unwrap_or_else(|_| value.to_string());
-    line(&plain_json(&pretty));
+    print_line(&escape_hidden_json_chars(&pretty));
 }
 
 /// Prints a JSON document in one line.
-pub(crate) fn document_line(value: &Value) {
-    line(&plain_json(&value.to_string()));
+pub(crate) fn print_json_line(value: &Value) {
+    print_line(&escape_hidden_json_chars(&value.to_string()));
 }
 
 /// Replaces characters that a terminal might hide or interpret with JSON `\u` escapes.
-fn plain_json(text: &str) -> String {
+fn escape_hidden_json_chars(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
-        if c == '\n' || is_harmless(c) {
+        if c == '\n' || is_safe_to_print(c) {
             plain.push(c);
         } else {
             plain.extend(c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
@@ -129,7 +136,7 @@ fn plain_json(text: &str) -> String {
 
 /// Renders a table that is no wider than the terminal. Line breaks in cells are removed, so that a
 /// cell cannot forge a row.
-pub(crate) fn grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
+pub(crate) fn render_grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table
         .load_preset(presets::UTF8_HORIZONTAL_ONLY)
@@ -144,11 +151,11 @@ pub(crate) fn grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
     table.to_string()
 }
 
-fn table(columns: &[(&str, &str)], rows: &[Value]) -> String {
-    table_of(columns, rows, cell)
+fn render_table(columns: &[(&str, &str)], rows: &[Value]) -> String {
+    render_table_with(columns, rows, truncated_cell)
 }
 
-fn table_of(
+fn render_table_with(
     columns: &[(&str, &str)],
     rows: &[Value],
     cell: fn(Option<&Value>) -> String,
@@ -158,13 +165,13 @@ fn table_of(
         .iter()
         .map(|row| columns.iter().map(|(_, key)| cell(row.get(*key))).collect())
         .collect();
-    grid(&titles, cells)
+    render_grid(&titles, cells)
 }
 
-fn lines(fields: &[(&str, &str)], value: &Value) -> String {
+fn render_fields(fields: &[(&str, &str)], value: &Value) -> String {
     let shown: Vec<(&str, String)> = fields
         .iter()
-        .map(|(title, key)| (*title, text(value.get(*key))))
+        .map(|(title, key)| (*title, format_value(value.get(*key))))
         .filter(|(_, text)| !text.is_empty())
         .collect();
     let width = shown.iter().map(|(title, _)| title.len()).max().unwrap_or(0);
@@ -174,8 +181,8 @@ fn lines(fields: &[(&str, &str)], value: &Value) -> String {
     shown.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn cell(value: Option<&Value>) -> String {
-    let text = word(value);
+fn truncated_cell(value: Option<&Value>) -> String {
+    let text = format_inline(value);
     if text.chars().count() <= CELL_CHARS_MAX {
         return text;
     }
@@ -185,14 +192,14 @@ fn cell(value: Option<&Value>) -> String {
 }
 
 /// Formats a JSON value for people.
-pub(crate) fn text(value: Option<&Value>) -> String {
+pub(crate) fn format_value(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
-        Some(Value::String(text)) => printable(text),
+        Some(Value::String(text)) => escape_unprintable(text),
         Some(Value::Bool(true)) => "yes".to_owned(),
         Some(Value::Bool(false)) => "no".to_owned(),
         Some(Value::Array(items)) => {
-            items.iter().map(|item| text(Some(item))).collect::<Vec<_>>().join(", ")
+            items.iter().map(|item| format_value(Some(item))).collect::<Vec<_>>().join(", ")
         }
         // Print an estimate of 4001 rows as `4001`, not `4001.0`.
         Some(Value::Number(number)) => match number.as_f64() {
@@ -205,22 +212,22 @@ pub(crate) fn text(value: Option<&Value>) -> String {
 
 /// Formats a JSON value on one line. Runs of whitespace are collapsed, so that padding cannot
 /// imitate a new line.
-pub(crate) fn word(value: Option<&Value>) -> String {
-    one_line(&text(value))
+pub(crate) fn format_inline(value: Option<&Value>) -> String {
+    one_line(&format_value(value))
 }
 
 fn one_line(text: &str) -> String {
-    printable(text).split_whitespace().collect::<Vec<_>>().join(" ")
+    escape_unprintable(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Truncates `text` to the terminal's width, if there is a terminal. A wrapped line could be
 /// mistaken for a separate record.
-pub(crate) fn cut(text: &str) -> String {
+pub(crate) fn truncate_to_terminal(text: &str) -> String {
     let width = Table::new().width().map_or(usize::MAX, usize::from);
-    cut_to(text, width)
+    truncate_to_width(text, width)
 }
 
-fn cut_to(text: &str, width: usize) -> String {
+fn truncate_to_width(text: &str, width: usize) -> String {
     let mut left = width;
     // Assume that every non-ASCII character is two columns wide, as some are.
     let fits = |c: &char| {
@@ -237,10 +244,10 @@ fn cut_to(text: &str, width: usize) -> String {
 
 /// Escapes control and invisible characters, so that approvers and auditors see exactly what the
 /// text contains. All output passes through this function.
-pub(crate) fn printable(text: &str) -> String {
+pub(crate) fn escape_unprintable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_harmless(c) || matches!(c, '\n' | '\t') {
+        if is_safe_to_print(c) || matches!(c, '\n' | '\t') {
             out.push(c);
         } else {
             out.extend(c.escape_unicode());
@@ -251,18 +258,18 @@ pub(crate) fn printable(text: &str) -> String {
 
 /// Returns true if a terminal shows `c` visibly and in place: printable ASCII, and visible letters,
 /// marks, numbers, punctuation and symbols of other scripts.
-fn is_harmless(c: char) -> bool {
+fn is_safe_to_print(c: char) -> bool {
     if c.is_ascii() {
         return matches!(c, ' '..='~');
     }
     // `escape_debug` escapes control, format, space and unassigned characters. It leaves a
     // combining mark alone only after a letter, hence the `a`.
     let is_printed = ['a', c].iter().collect::<String>().escape_debug().nth(1) == Some(c);
-    is_printed && !is_blank(c)
+    is_printed && !is_invisible(c)
 }
 
 /// Returns true for the letters, marks and the one symbol that render as nothing.
-fn is_blank(c: char) -> bool {
+fn is_invisible(c: char) -> bool {
     matches!(
         c,
         '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{2800}' | '\u{3164}'
@@ -272,7 +279,7 @@ fn is_blank(c: char) -> bool {
 
 /// Formats microseconds since the Unix epoch as `2026-11-21 07:10:09Z`. Returns an empty string for
 /// 0.
-pub(crate) fn moment(micros: i64) -> String {
+pub(crate) fn format_time(micros: i64) -> String {
     if micros == 0 {
         return String::new();
     }
@@ -291,9 +298,9 @@ pub(crate) fn now_micros() -> i64 {
 }
 
 /// Formats `at` relative to `now`, both in microseconds: `in 4 min 10 s`, `now` or `12 s ago`.
-pub(crate) fn distance(at: i64, now: i64) -> String {
+pub(crate) fn format_relative(at: i64, now: i64) -> String {
     let seconds = at.saturating_sub(now) / 1_000_000;
-    let size = length(seconds.unsigned_abs());
+    let size = format_seconds(seconds.unsigned_abs());
     match seconds {
         0 => "now".to_owned(),
         ..0 => format!("{size} ago"),
@@ -303,21 +310,21 @@ pub(crate) fn distance(at: i64, now: i64) -> String {
 
 /// Formats a past time from a clock that may be ahead of ours: `now` or `12 s ago`. Returns an
 /// empty string for 0, which means never.
-pub(crate) fn ago(at: i64, now: i64) -> String {
-    if at == 0 { String::new() } else { distance(at.min(now), now) }
+pub(crate) fn format_ago(at: i64, now: i64) -> String {
+    if at == 0 { String::new() } else { format_relative(at.min(now), now) }
 }
 
 /// Formats a duration given in milliseconds, such as `1 h 0 min`.
-pub(crate) fn span(ms: u64) -> String {
-    length(ms / 1_000)
+pub(crate) fn format_duration(ms: u64) -> String {
+    format_seconds(ms / 1_000)
 }
 
 /// Formats the time elapsed from `at` to `now`, both in microseconds.
-pub(crate) fn age(at: i64, now: i64) -> String {
-    length(u64::try_from(now.saturating_sub(at) / 1_000_000).unwrap_or(0))
+pub(crate) fn format_elapsed(at: i64, now: i64) -> String {
+    format_seconds(u64::try_from(now.saturating_sub(at) / 1_000_000).unwrap_or(0))
 }
 
-fn length(seconds: u64) -> String {
+fn format_seconds(seconds: u64) -> String {
     match (seconds / 3_600, seconds / 60 % 60, seconds % 60) {
         (0, 0, s) => format!("{s} s"),
         (0, m, s) => format!("{m} min {s} s"),
@@ -333,32 +340,34 @@ mod tests {
 
     #[test]
     fn a_table_shows_the_chosen_columns_and_shortens_cells() {
-        let shown =
-            table(&[("ID", "id"), ("TEXT", "text")], &[json!({"id": 7, "text": "x".repeat(99)})]);
+        let shown = render_table(
+            &[("ID", "id"), ("TEXT", "text")],
+            &[json!({"id": 7, "text": "x".repeat(99)})],
+        );
         assert!(shown.contains("ID") && shown.contains('7') && shown.contains('…'), "{shown}");
         assert!(!shown.contains(&"x".repeat(CELL_CHARS_MAX)), "{shown}");
     }
 
     #[test]
-    fn fields_align_and_empty_ones_stay_away() {
+    fn fields_are_aligned_and_empty_ones_are_omitted() {
         let value = json!({"a": "1\n2", "b": "", "c": [true, null]});
         assert_eq!(
-            lines(&[("Long", "a"), ("B", "b"), ("C", "c")], &value),
+            render_fields(&[("Long", "a"), ("B", "b"), ("C", "c")], &value),
             "Long  1\n      2\nC     yes, "
         );
     }
 
     #[test]
-    fn only_what_is_harmless_is_shown_as_it_is() {
-        assert_eq!(printable("a\u{202e}b\u{1b}[2J"), "a\\u{202e}b\\u{1b}[2J");
+    fn control_and_invisible_characters_are_escaped() {
+        assert_eq!(escape_unprintable("a\u{202e}b\u{1b}[2J"), "a\\u{202e}b\\u{1b}[2J");
         for harmless in ["plain ✓\n", "é e\u{301} ß 日本語 हिन्दी עִבְרִית ไทย 🙂 │ …", "\\ \" ' `\t"]
         {
-            assert_eq!(printable(harmless), harmless);
+            assert_eq!(escape_unprintable(harmless), harmless);
         }
         let hidden = "\u{9b}\u{85}\u{ad}\u{61c}\u{200b}\u{2028}\u{2029}\u{2066}\u{feff}\u{3164}\u{e0041}\u{a0}\r\0\u{7f}";
         for c in hidden.chars() {
-            assert_eq!(printable(&c.to_string()), c.escape_unicode().to_string());
-            let json = plain_json(&json!({ "a": c.to_string() }).to_string());
+            assert_eq!(escape_unprintable(&c.to_string()), c.escape_unicode().to_string());
+            let json = escape_hidden_json_chars(&json!({ "a": c.to_string() }).to_string());
             assert!(json.chars().all(|c| matches!(c, ' '..='~')), "{json}");
             let read: Value = serde_json::from_str(&json).expect("it is JSON");
             assert_eq!(read["a"], c.to_string());
@@ -366,33 +375,33 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_one_row_whatever_is_in_it() {
+    fn newlines_and_padding_in_a_cell_cannot_forge_a_row() {
         let cells = vec![vec!["x\nuser:dbora 1 ok".to_owned(), format!("a{}b", " ".repeat(200))]];
-        let shown = grid(&["WHO", "WHAT"], cells);
+        let shown = render_grid(&["WHO", "WHAT"], cells);
         assert!(shown.contains(" x user:dbora 1 ok ") && shown.contains(" a b"), "{shown}");
-        assert_eq!(word(Some(&json!("SELECT 1\n\t  -- \r x"))), "SELECT 1 -- \\u{d} x");
+        assert_eq!(format_inline(Some(&json!("SELECT 1\n\t  -- \r x"))), "SELECT 1 -- \\u{d} x");
         assert_eq!(
-            (cut_to("SELECT 1", 9).as_str(), cut_to("SELECT 1", 8).as_str()),
+            (truncate_to_width("SELECT 1", 9).as_str(), truncate_to_width("SELECT 1", 8).as_str()),
             ("SELECT 1", "SELECT …")
         );
-        assert_eq!(cut_to("日本語", 5), "日本…");
+        assert_eq!(truncate_to_width("日本語", 5), "日本…");
     }
 
     #[test]
-    fn times_read_well() {
-        assert_eq!(moment(1_700_000_000_000_000), "2023-11-14 22:13:20Z");
-        assert_eq!(distance(250_000_000, 0), "in 4 min 10 s");
-        assert_eq!(distance(0, 12_000_000), "12 s ago");
-        assert_eq!(distance(999_999, 0), "now");
-        assert_eq!(ago(5_000_000, 1_000_000), "now", "another machine's clock");
-        assert_eq!(ago(1_000_000, 13_000_000), "12 s ago");
-        assert_eq!(ago(0, 13_000_000), "", "never");
+    fn times_are_formatted_as_utc_or_relative_to_now() {
+        assert_eq!(format_time(1_700_000_000_000_000), "2023-11-14 22:13:20Z");
+        assert_eq!(format_relative(250_000_000, 0), "in 4 min 10 s");
+        assert_eq!(format_relative(0, 12_000_000), "12 s ago");
+        assert_eq!(format_relative(999_999, 0), "now");
+        assert_eq!(format_ago(5_000_000, 1_000_000), "now", "another machine's clock");
+        assert_eq!(format_ago(1_000_000, 13_000_000), "12 s ago");
+        assert_eq!(format_ago(0, 13_000_000), "", "never");
     }
 
     #[test]
     fn whole_numbers_have_no_fraction() {
         for (value, shown) in [(json!(4001.0), "4001"), (json!(0.5), "0.5"), (json!(7), "7")] {
-            assert_eq!(text(Some(&value)), shown);
+            assert_eq!(format_value(Some(&value)), shown);
         }
     }
 }

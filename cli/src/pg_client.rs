@@ -52,10 +52,10 @@ impl PgTarget {
         Ok(Self {
             host: url.host_str().ok_or_else(|| bad("names no host"))?.to_owned(),
             port: url.port().unwrap_or(5432),
-            user: decode(url.username()).ok_or_else(|| bad("has an invalid user name"))?,
-            password: decode(url.password().unwrap_or_default())
+            user: percent_decode(url.username()).ok_or_else(|| bad("has an invalid user name"))?,
+            password: percent_decode(url.password().unwrap_or_default())
                 .ok_or_else(|| bad("has an invalid password"))?,
-            dbname: decode(url.path().trim_start_matches('/'))
+            dbname: percent_decode(url.path().trim_start_matches('/'))
                 .ok_or_else(|| bad("has an invalid database name"))?,
             ca: if tls {
                 Some(query("sslrootcert").ok_or_else(|| bad("has no sslrootcert"))?.into())
@@ -68,10 +68,14 @@ impl PgTarget {
     /// The libpq URL of this target.
     pub(crate) fn url(&self) -> String {
         let Self { host, port, user, password, dbname, ca } = self;
-        let (user, password, dbname) = (encode(user), encode(password), encode(dbname));
+        let (user, password, dbname) =
+            (percent_encode(user), percent_encode(password), percent_encode(dbname));
         let tls = match ca {
             Some(ca) => {
-                format!("sslmode=verify-full&sslrootcert={}", encode(&ca.display().to_string()))
+                format!(
+                    "sslmode=verify-full&sslrootcert={}",
+                    percent_encode(&ca.display().to_string())
+                )
             }
             None => "sslmode=disable".to_owned(),
         };
@@ -80,7 +84,7 @@ impl PgTarget {
 }
 
 /// Percent-encodes everything that is not unreserved.
-pub(crate) fn encode(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     let byte = |b: u8| match b {
         b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
             char::from(b).to_string()
@@ -90,7 +94,7 @@ pub(crate) fn encode(text: &str) -> String {
     text.bytes().map(byte).collect()
 }
 
-fn decode(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -107,21 +111,21 @@ fn decode(text: &str) -> Option<String> {
 /// Connects to a plane, whose certificate must have `role`. The connection closes when the client
 /// is dropped.
 pub(crate) async fn connect(target: &PgTarget, role: PeerRole) -> Result<tokio_postgres::Client> {
-    connect_as(target, role, APPLICATION).await
+    connect_with_app_name(target, role, APPLICATION).await
 }
 
 /// Like [`connect`], with another application name.
-pub(crate) async fn connect_as(
+pub(crate) async fn connect_with_app_name(
     target: &PgTarget,
     role: PeerRole,
     application: &str,
 ) -> Result<tokio_postgres::Client> {
-    let Some(ca) = &target.ca else { return plain(target).await };
-    let mut config = config(target);
+    let Some(ca) = &target.ca else { return connect_without_tls(target).await };
+    let mut config = driver_config(target);
     config.application_name(application);
     config.ssl_mode(tokio_postgres::config::SslMode::Require);
     let connected = config.connect(RustlsConnector::new(ca, role)?).await;
-    let (client, connection) = connected.map_err(|error| failed(target, &error))?;
+    let (client, connection) = connected.map_err(|error| connect_error(target, &error))?;
     tokio::spawn(connection);
     Ok(client)
 }
@@ -133,25 +137,26 @@ pub(crate) async fn start_tls(
     ca: &Path,
     role: PeerRole,
 ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
-    let failed = |error: &dyn std::error::Error| Failure::no(format!("{host}: {}", chain(error)));
+    let failed =
+        |error: &dyn std::error::Error| Failure::other(format!("{host}: {}", chain(error)));
     let name = ServerName::try_from(host.to_owned()).map_err(|error| failed(&error))?;
     let connector = TlsConnector::from(RustlsConnector::new(ca, role)?.config());
     connector.connect(name, stream).await.map_err(|error| failed(&error))
 }
 
 /// Connects without TLS, for a database on this machine.
-pub(crate) async fn plain(target: &PgTarget) -> Result<tokio_postgres::Client> {
-    let connected = config(target).connect(tokio_postgres::NoTls).await;
-    let (client, connection) = connected.map_err(|error| failed(target, &error))?;
+pub(crate) async fn connect_without_tls(target: &PgTarget) -> Result<tokio_postgres::Client> {
+    let connected = driver_config(target).connect(tokio_postgres::NoTls).await;
+    let (client, connection) = connected.map_err(|error| connect_error(target, &error))?;
     tokio::spawn(connection);
     Ok(client)
 }
 
-fn failed(target: &PgTarget, error: &tokio_postgres::Error) -> Failure {
-    Failure::no(format!("{}:{}: {}", target.host, target.port, format_error(error)))
+fn connect_error(target: &PgTarget, error: &tokio_postgres::Error) -> Failure {
+    Failure::other(format!("{}:{}: {}", target.host, target.port, format_error(error)))
 }
 
-fn config(target: &PgTarget) -> tokio_postgres::Config {
+fn driver_config(target: &PgTarget) -> tokio_postgres::Config {
     let mut config = tokio_postgres::Config::new();
     config
         .host(&target.host)
@@ -165,12 +170,12 @@ fn config(target: &PgTarget) -> tokio_postgres::Config {
 }
 
 /// Runs a query with the simple protocol, and returns its rows.
-pub(crate) async fn rows(
+pub(crate) async fn query_rows(
     session: &tokio_postgres::Client,
     query: &str,
 ) -> Result<Vec<SimpleQueryRow>> {
     let messages =
-        session.simple_query(query).await.map_err(|error| Failure::no(format_error(&error)))?;
+        session.simple_query(query).await.map_err(|error| Failure::other(format_error(&error)))?;
     let row = |message| match message {
         SimpleQueryMessage::Row(row) => Some(row),
         _ => None,
@@ -198,11 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn urls_that_would_not_check_the_server_are_usage_errors() {
-        assert_eq!(PgTarget::parse("postgresql://u:p@h/db").expect_err("no CA").code(), 2);
-        assert_eq!(PgTarget::parse("https://h/").expect_err("no PostgreSQL").code(), 2);
+    fn malformed_urls_and_tls_urls_without_a_ca_are_usage_errors() {
+        assert_eq!(PgTarget::parse("postgresql://u:p@h/db").expect_err("no CA").exit_code(), 2);
+        assert_eq!(PgTarget::parse("https://h/").expect_err("no PostgreSQL").exit_code(), 2);
         assert_eq!(
-            PgTarget::parse("postgresql://u:%zz@h/db?sslmode=disable").expect_err("broken").code(),
+            PgTarget::parse("postgresql://u:%zz@h/db?sslmode=disable")
+                .expect_err("broken")
+                .exit_code(),
             2
         );
     }

@@ -10,7 +10,7 @@ use writ_node::atomic_file::{self, FileAccess};
 use writ_node::token::Audience;
 
 use crate::args::GlobalOptions;
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 use crate::federated_login::{self, WorkloadToken};
 use crate::login_key;
 use crate::login_key::LoginKey;
@@ -38,7 +38,7 @@ pub(crate) struct SavedLogin {
 impl SavedLogin {
     /// Reads the saved login. It is empty if there is none.
     pub(crate) fn load() -> Result<Self> {
-        stored_path().map_or_else(|| Ok(Self::default()), |path| load(&path))
+        saved_login_path().map_or_else(|| Ok(Self::default()), |path| read_saved_login(&path))
     }
 
     /// Returns the login without its credentials if the options name both another control plane and
@@ -67,12 +67,12 @@ impl SavedLogin {
     }
 
     /// Saves the login atomically, because another `writ` process may be reading it.
-    pub(crate) fn keep(&self) -> Result<()> {
+    pub(crate) fn save(&self) -> Result<()> {
         self.write(&private_path("login.toml")?)
     }
 
     fn write(&self, path: &Path) -> Result<()> {
-        let text = toml::to_string(self).map_err(|error| Failure::no(error.to_string()))?;
+        let text = toml::to_string(self).map_err(|error| Failure::other(error.to_string()))?;
         write_private(path, &text)
     }
 }
@@ -95,13 +95,13 @@ pub(crate) struct ClientSettings {
     workload_session: Arc<tokio::sync::Mutex<Option<String>>>,
     /// Held while a token is renewed in the background. True once the process is about to exit.
     pub(crate) renewal: Arc<tokio::sync::Mutex<bool>>,
-    stored: SavedLogin,
+    saved_login: SavedLogin,
     /// Table or JSON.
     pub(crate) format: OutputFormat,
 }
 
 /// Returns the path of the saved login: `~/.config/writ/login.toml`, or under `XDG_CONFIG_HOME`.
-pub(crate) fn stored_path() -> Option<PathBuf> {
+pub(crate) fn saved_login_path() -> Option<PathBuf> {
     // The XDG specification says to ignore an empty or relative path.
     let base = std::env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
@@ -113,7 +113,7 @@ pub(crate) fn stored_path() -> Option<PathBuf> {
 /// Returns the path of a file beside the saved login.
 pub(crate) fn private_path(name: &str) -> Result<PathBuf> {
     let login =
-        stored_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
+        saved_login_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
     Ok(login.with_file_name(name))
 }
 
@@ -121,11 +121,11 @@ pub(crate) fn private_path(name: &str) -> Result<PathBuf> {
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
     std::fs::create_dir_all(atomic_file::directory_of(path))
         .and_then(|()| atomic_file::write(path, text.as_bytes(), FileAccess::Private))
-        .map_err(|error| file(path, error))
+        .map_err(|error| file_error(path, error))
 }
 
 /// Reads the password in `path`, or creates the file with a random password.
-pub(crate) fn secret_file(path: &Path) -> Result<String> {
+pub(crate) fn read_or_create_secret(path: &Path) -> Result<String> {
     if let Ok(text) = std::fs::read_to_string(path) {
         return Ok(text.trim().to_owned());
     }
@@ -144,18 +144,18 @@ impl ClientSettings {
         Ok(Self {
             control_plane: connection.control_plane.clone().or(stored.control_plane.clone()),
             ca: connection.ca.clone().or(stored.ca.clone()),
-            token: token_file.as_deref().map(private_text).transpose()?.or(given),
+            token: token_file.as_deref().map(read_private_file).transpose()?.or(given),
             token_file,
             workload: WorkloadToken::from_environment(),
             workload_session: Arc::default(),
             renewal: Arc::default(),
-            stored,
+            saved_login: stored,
             format: if connection.json { OutputFormat::Json } else { OutputFormat::Table },
         })
     }
 
     /// Creates settings from explicit values, ignoring the saved login.
-    pub(crate) fn of(control_plane: String, ca: PathBuf, token: String) -> Self {
+    pub(crate) fn from_parts(control_plane: String, ca: PathBuf, token: String) -> Self {
         Self {
             control_plane: Some(control_plane),
             ca: Some(ca),
@@ -164,20 +164,20 @@ impl ClientSettings {
             workload: None,
             workload_session: Arc::default(),
             renewal: Arc::default(),
-            stored: SavedLogin::default(),
+            saved_login: SavedLogin::default(),
             format: OutputFormat::Table,
         }
     }
 
     /// Creates settings from a login alone.
-    pub(crate) fn of_login(stored: SavedLogin) -> Self {
+    pub(crate) fn from_login(stored: SavedLogin) -> Self {
         let (control_plane, ca) = (stored.control_plane.clone(), stored.ca.clone());
         Self {
             control_plane,
             ca,
             token: None,
-            stored,
-            ..Self::of(String::new(), PathBuf::new(), String::new())
+            saved_login: stored,
+            ..Self::from_parts(String::new(), PathBuf::new(), String::new())
         }
     }
 
@@ -188,24 +188,28 @@ impl ClientSettings {
 
     /// Returns settings for another cluster. They have none of the current credentials.
     pub(crate) fn for_cluster(&self, control_plane: String, ca: PathBuf) -> Self {
-        Self { token: None, format: self.format, ..Self::of(control_plane, ca, String::new()) }
+        Self {
+            token: None,
+            format: self.format,
+            ..Self::from_parts(control_plane, ca, String::new())
+        }
     }
 
     /// URL of the control plane.
     pub(crate) fn control_plane(&self) -> Result<&str> {
-        self.control_plane
-            .as_deref()
-            .ok_or_else(|| missing("control plane URL", "WRIT_CONTROL_PLANE", "--control-plane"))
+        self.control_plane.as_deref().ok_or_else(|| {
+            missing_setting_error("control plane URL", "WRIT_CONTROL_PLANE", "--control-plane")
+        })
     }
 
     /// Returns true if the control plane is the one in the saved login.
     pub(crate) fn is_saved_cluster(&self) -> bool {
-        self.control_plane.is_some() && self.control_plane == self.stored.control_plane
+        self.control_plane.is_some() && self.control_plane == self.saved_login.control_plane
     }
 
     /// The CA file.
     pub(crate) fn ca(&self) -> Result<&Path> {
-        self.ca.as_deref().ok_or_else(|| missing("CA certificate", "WRIT_CA", "--ca"))
+        self.ca.as_deref().ok_or_else(|| missing_setting_error("CA certificate", "WRIT_CA", "--ca"))
     }
 
     /// Returns the token from a variable, a flag or a token file, if there is one.
@@ -215,14 +219,16 @@ impl ClientSettings {
 
     /// Returns true if a control plane and credentials for it are configured.
     pub(crate) fn has_login(&self) -> bool {
-        let has_token = self.token.is_some() || self.stored.token.is_some();
-        self.control_plane.is_some() && (has_token || self.login().is_some() || self.is_federated())
+        let has_token = self.token.is_some() || self.saved_login.token.is_some();
+        self.control_plane.is_some()
+            && (has_token || self.principal_and_key().is_some() || self.is_federated())
     }
 
     /// Returns true if tokens come from single sign-on or workload identity, and so last only
     /// minutes.
     pub(crate) fn is_federated(&self) -> bool {
-        self.token.is_none() && (self.workload.is_some() || self.stored.refresh_token.is_some())
+        self.token.is_none()
+            && (self.workload.is_some() || self.saved_login.refresh_token.is_some())
     }
 
     /// Waits for a renewal in progress, and prevents others. An exit during a renewal would lose the refresh token.
@@ -231,21 +237,21 @@ impl ClientSettings {
     }
 
     /// Returns the principal and the login key of the saved login.
-    pub(crate) fn login(&self) -> Option<(&str, &str)> {
-        self.stored.principal.as_deref().zip(self.stored.key.as_deref())
+    pub(crate) fn principal_and_key(&self) -> Option<(&str, &str)> {
+        self.saved_login.principal.as_deref().zip(self.saved_login.key.as_deref())
     }
 
     /// Returns the given token, or else the workload's, or else the saved one. A token that is about
     /// to expire is renewed first, if that is possible.
-    pub(crate) async fn session(&self) -> Result<String> {
+    pub(crate) async fn session_token(&self) -> Result<String> {
         if let Some(token) = &self.token {
             // A pipe can be read only once.
             let file = self.token_file.as_deref().filter(|path| path.is_file());
-            return file.map_or_else(|| Ok(token.clone()), private_text);
+            return file.map_or_else(|| Ok(token.clone()), read_private_file);
         }
         if let Some(workload) = &self.workload {
             let mut session = self.workload_session.lock().await;
-            let known = session.clone().and_then(|token| Some((claims(&token)?, token)));
+            let known = session.clone().and_then(|token| Some((decode_claims(&token)?, token)));
             if let Some((_, token)) = known.as_ref().filter(|(claims, _)| claims.is_fresh()) {
                 return Ok(token.clone());
             }
@@ -257,23 +263,23 @@ impl ClientSettings {
                     .ok_or(failure),
             };
         }
-        if self.stored.refresh_token.is_some() {
-            return federated_login::current_token(self, &self.stored).await;
+        if self.saved_login.refresh_token.is_some() {
+            return federated_login::current_token(self, &self.saved_login).await;
         }
-        let kept = self.stored.token.as_ref();
-        let Some((principal, key)) = self.login() else {
-            let nobody = || missing("token", "WRIT_TOKEN", "--token-file");
+        let kept = self.saved_login.token.as_ref();
+        let Some((principal, key)) = self.principal_and_key() else {
+            let nobody = || missing_setting_error("token", "WRIT_TOKEN", "--token-file");
             return kept.cloned().ok_or_else(nobody);
         };
         let lasts = |token: &&String| {
-            let ends = claims(token).map_or(0, |claimed| claimed.exp);
+            let ends = decode_claims(token).map_or(0, |claimed| claimed.exp);
             ends.saturating_mul(1_000_000) > now_micros().saturating_add(SESSION_LEFT_MICROS_MIN)
         };
         if let Some(kept) = kept.filter(lasts) {
             return Ok(kept.clone());
         }
-        let reply = login_key::log_in(self, principal, &LoginKey::read(key)?).await?;
-        SavedLogin { token: Some(reply.token.clone()), ..self.stored.clone() }.keep()?;
+        let reply = login_key::log_in(self, principal, &LoginKey::from_hex(key)?).await?;
+        SavedLogin { token: Some(reply.token.clone()), ..self.saved_login.clone() }.save()?;
         Ok(reply.token)
     }
 }
@@ -291,26 +297,26 @@ fn given_token(connection: &GlobalOptions) -> Option<String> {
 }
 
 /// Reads a file, and fails if anyone but its owner has access to it.
-fn private_text(path: &Path) -> Result<String> {
-    if writ_node::platform::is_open_to_others(path).map_err(|error| file(path, error))? {
+fn read_private_file(path: &Path) -> Result<String> {
+    if writ_node::platform::is_open_to_others(path).map_err(|error| file_error(path, error))? {
         let path = path.display();
         return Err(Failure::usage(format!("others can read {path}; run `chmod 600 {path}`")));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
+    let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
     Ok(text.trim().to_owned())
 }
 
-fn missing(what: &str, variable: &str, flag: &str) -> Failure {
+fn missing_setting_error(what: &str, variable: &str, flag: &str) -> Failure {
     Failure::usage(format!(
         "no {what} is configured: set {variable}, pass {flag}, or run `writ login` (on a new machine, `writ join`)"
     ))
 }
 
-fn load(path: &Path) -> Result<SavedLogin> {
+fn read_saved_login(path: &Path) -> Result<SavedLogin> {
     match std::fs::read_to_string(path) {
-        Ok(text) => toml::from_str(&text).map_err(|error| file(path, error.message())),
+        Ok(text) => toml::from_str(&text).map_err(|error| file_error(path, error.message())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(SavedLogin::default()),
-        Err(error) => Err(file(path, error)),
+        Err(error) => Err(file_error(path, error)),
     }
 }
 
@@ -344,12 +350,12 @@ impl UnverifiedClaims {
 }
 
 /// Decodes a token's claims without verifying them. Only servers make decisions based on claims.
-pub(crate) fn claims(token: &str) -> Option<UnverifiedClaims> {
-    payload(token)
+pub(crate) fn decode_claims(token: &str) -> Option<UnverifiedClaims> {
+    decode_jwt_payload(token)
 }
 
 /// Decodes the payload of any JWT, without verifying it.
-pub(crate) fn payload<T: serde::de::DeserializeOwned>(token: &str) -> Option<T> {
+pub(crate) fn decode_jwt_payload<T: serde::de::DeserializeOwned>(token: &str) -> Option<T> {
     let body = token.split('.').nth(1)?;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(body).ok()?;
     serde_json::from_slice(&bytes).ok()
@@ -362,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_read_from_the_middle_part() {
+    fn claims_are_decoded_from_the_jwt_payload() {
         let body = r#"{"sub":"user:dana","aud":"lake","exp":7}"#;
         let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);
         let claimed = UnverifiedClaims {
@@ -372,9 +378,9 @@ mod tests {
             iat: 0,
             delegation: None,
         };
-        assert_eq!(claims(&format!("h.{body}.s")), Some(claimed));
-        assert_eq!(claims("hunter2"), None);
-        assert_eq!(claims("a.%%%.c"), None);
+        assert_eq!(decode_claims(&format!("h.{body}.s")), Some(claimed));
+        assert_eq!(decode_claims("hunter2"), None);
+        assert_eq!(decode_claims("a.%%%.c"), None);
     }
 
     #[test]
@@ -382,14 +388,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("token");
         write_private(&path, "x\n").expect("written");
-        assert_eq!(private_text(&path).expect("private"), "x");
+        assert_eq!(read_private_file(&path).expect("private"), "x");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).expect("set");
-        let refused = private_text(&path).expect_err("readable by a group").to_string();
+        let refused = read_private_file(&path).expect_err("readable by a group").to_string();
         assert!(refused.contains("chmod 600"), "{refused}");
     }
 
     #[test]
-    fn a_private_file_is_private() {
+    fn rewriting_a_private_file_resets_its_mode_to_0600() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("deep/login.toml");
         write_private(&path, "").expect("written");
@@ -397,14 +403,17 @@ mod tests {
         write_private(&path, "token = \"x\"\n").expect("written again");
         let mode = std::fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(load(&path).expect("read").token.as_deref(), Some("x"));
+        assert_eq!(read_saved_login(&path).expect("read").token.as_deref(), Some("x"));
     }
 
     #[test]
-    fn a_secret_is_made_once() {
+    fn a_secret_file_is_generated_once_and_then_reused() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("s");
-        assert_eq!(secret_file(&path).expect("made"), secret_file(&path).expect("read"));
+        assert_eq!(
+            read_or_create_secret(&path).expect("made"),
+            read_or_create_secret(&path).expect("read")
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use writ_proto::v1;
 
 use crate::client;
 use crate::failure::{Failure, Result};
-use crate::settings::{ClientSettings, claims};
+use crate::settings::{ClientSettings, decode_claims};
 
 /// The credentials for an edge or the lake.
 pub(crate) struct PgCredentials {
@@ -32,7 +32,7 @@ pub(crate) async fn for_database(
     let credentials = exchange(settings, async |admin| {
         let found = client::find_database(admin, database).await?;
         name = found.name;
-        format!("edge/{}", found.environment).parse().map_err(Failure::no)
+        format!("edge/{}", found.environment).parse().map_err(Failure::other)
     });
     let credentials = credentials.await?;
     Ok(PgCredentials { database: name, ..credentials })
@@ -44,8 +44,8 @@ async fn exchange(
     settings: &ClientSettings,
     audience: impl AsyncFnOnce(&mut client::AdminClient) -> Result<Audience>,
 ) -> Result<PgCredentials> {
-    let token = settings.session().await?;
-    let claimed = claims(&token)
+    let token = settings.session_token().await?;
+    let claimed = decode_claims(&token)
         .ok_or_else(|| Failure::usage("this is not a Writ token; get one with `writ login`"))?;
     let principal = claimed.sub;
     if claimed.aud != Audience::ControlPlane {

@@ -14,7 +14,7 @@ use writ_proto::v1::add_channel_request::Target;
 use crate::args::{
     AddDatabase, LimitedLogins, PoolingMode, ProviderPreset, StaleBehavior, TlsFiles, TlsMode,
 };
-use crate::failure::{Failure, Result, file, with_suggestion};
+use crate::failure::{Failure, Result, file_error, with_suggestion};
 
 /// The start of the name of every environment variable that the file may read.
 const SECRET_PREFIX: &str = "WRIT_SECRET_";
@@ -226,12 +226,12 @@ impl Manifest {
 pub(super) struct SecretReader {
     is_dry_run: bool,
     /// The variable for which a placeholder was used.
-    pub(super) missing: Option<String>,
+    pub(super) missing_variable: Option<String>,
 }
 
 impl SecretReader {
     pub(super) fn new(is_dry_run: bool) -> Self {
-        Self { is_dry_run, missing: None }
+        Self { is_dry_run, missing_variable: None }
     }
 
     fn read(&mut self, variable: &str, placeholder: &str) -> Result<String> {
@@ -244,7 +244,7 @@ impl SecretReader {
         match std::env::var(variable).ok().filter(|value| !value.is_empty()) {
             Some(value) => Ok(value),
             None if self.is_dry_run => {
-                self.missing = Some(variable.to_owned());
+                self.missing_variable = Some(variable.to_owned());
                 Ok(placeholder.to_owned())
             }
             None => Err(Failure::usage(format!(
@@ -254,7 +254,10 @@ impl SecretReader {
     }
 }
 
-fn parsed<T: FromStr<Err: ToString>>(key: &str, text: Option<&String>) -> Result<Option<T>> {
+fn parse_optional<T: FromStr<Err: ToString>>(
+    key: &str,
+    text: Option<&String>,
+) -> Result<Option<T>> {
     let value = text.map(|text| text.parse()).transpose();
     value.map_err(|error: T::Err| Failure::usage(format!("invalid {key}: {}", error.to_string())))
 }
@@ -284,24 +287,28 @@ impl DatabaseSpec {
             restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
             restricted_password_file: restricted.password_file.clone(),
             restricted_password_variable: restricted.password_variable.clone(),
-            restricted_password_from: parsed("password_from", restricted.password_from.as_ref())?,
+            restricted_password_from: parse_optional(
+                "password_from",
+                restricted.password_from.as_ref(),
+            )?,
             writer_username: self.writer.as_ref().map(|it| it.username.clone()),
             writer_password_file: writer.password_file.clone(),
             writer_password_variable: writer.password_variable.clone(),
-            writer_password_from: parsed("password_from", writer.password_from.as_ref())?,
+            writer_password_from: parse_optional("password_from", writer.password_from.as_ref())?,
         })
     }
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         check_one_source([&self.password_file, &self.password_variable, &self.password_from])?;
-        let roles = self.roles.iter().filter_map(|rule| parsed("role", Some(rule)).transpose());
+        let roles =
+            self.roles.iter().filter_map(|rule| parse_optional("role", Some(rule)).transpose());
         let options = AddDatabase {
             name: name.to_owned(),
             environment: environment.to_owned(),
             owner: self.owner.clone(),
             host: self.host.clone(),
             port: self.port.unwrap_or(5432),
-            target_session_attrs: parsed(
+            target_session_attrs: parse_optional(
                 "target_session_attrs",
                 self.target_session_attrs.as_ref(),
             )?
@@ -310,7 +317,7 @@ impl DatabaseSpec {
             username: self.username.clone(),
             password_file: self.password_file.clone(),
             password_variable: self.password_variable.clone(),
-            password_from: parsed("password_from", self.password_from.as_ref())?,
+            password_from: parse_optional("password_from", self.password_from.as_ref())?,
             login: self.limited_logins()?,
             files: TlsFiles {
                 tls_ca_file: self.tls_ca_file.clone(),
@@ -320,11 +327,11 @@ impl DatabaseSpec {
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),
             connections_max: self.connections_max.map_or(SHARED_CONNECTIONS, Into::into),
-            label: parsed("label", self.label.as_ref())?.unwrap_or_default(),
+            label: parse_optional("label", self.label.as_ref())?.unwrap_or_default(),
             roles: roles.collect::<Result<_>>()?,
             tags: self.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect(),
         };
-        Database::try_from(crate::commands::databases::database(options)?)
+        Database::try_from(crate::commands::databases::database_from_args(options)?)
             .map_err(|error| Failure::usage(error.to_string()))
     }
 }
@@ -338,7 +345,7 @@ impl ProviderSpec {
         secrets: &mut SecretReader,
     ) -> Result<v1::IdentityProvider> {
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(directory.join(path)).map_err(|error| file(path, error))
+            std::fs::read_to_string(directory.join(path)).map_err(|error| file_error(path, error))
         };
         let ca_pem = self.issuer_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
         let provider = v1::IdentityProvider {
@@ -368,7 +375,7 @@ impl ProviderSpec {
 
 impl ChannelSpec {
     /// Says which secret is used for which server.
-    pub(super) fn destination(&self) -> String {
+    pub(super) fn describe_destination(&self) -> String {
         let webhook = self.webhook.iter().map(|it| format!("{}, with ${}", it.url, it.secret_env));
         let slack = self.slack.iter().map(|it| format!("Slack, at ${}", it.url_env));
         let email = self.email.iter().map(|it| match &it.password_env {
@@ -425,7 +432,7 @@ impl ChannelSpec {
             filter: Some(v1::ChannelFilter { environments, groups, events }),
             // The placeholder for Slack needs no name lookup.
             allow_private: self.allow_private
-                || (self.slack.is_some() && secrets.missing.is_some()),
+                || (self.slack.is_some() && secrets.missing_variable.is_some()),
             replace: true,
         })
     }

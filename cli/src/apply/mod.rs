@@ -24,7 +24,7 @@ use crate::client::{self, AdminClient};
 use crate::commands::approvals::templates;
 use crate::commands::policy;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, note, say, sentence};
+use crate::output::{OutputFormat, print_note, print_result, say};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
@@ -45,17 +45,17 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
         .map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
     let manifest = Manifest { is_dry_run: args.dry_run, ..manifest };
     let mut admin = client::connect(settings).await?;
-    let planned = plan((settings, &mut admin), &manifest, args).await?;
-    let shown = planned.steps.iter().map(|(step, result)| ShownChange::of_step(step, *result));
+    let planned = build_plan((settings, &mut admin), &manifest, args).await?;
+    let shown = planned.steps.iter().map(|(step, result)| ShownChange::from_step(step, *result));
     let shown: Vec<_> =
-        shown.chain(planned.templates.iter().map(ShownChange::of_template)).collect();
+        shown.chain(planned.templates.iter().map(ShownChange::from_template)).collect();
     let is_markdown = args.format == Some(ChangesFormat::Markdown);
     if settings.format == OutputFormat::Table && !is_markdown {
-        shown.iter().for_each(|it| say!("{}", it.text()));
+        shown.iter().for_each(|it| say!("{}", it.to_text()));
     }
     let count = |action| shown.iter().filter(|it| it.action == action).count();
     let [added, changed, removed] = [Action::Add, Action::Change, Action::Remove].map(count);
-    let mut value = json!({ "changes": shown.iter().map(ShownChange::json).collect::<Value>(), "applied": false });
+    let mut value = json!({ "changes": shown.iter().map(ShownChange::to_json).collect::<Value>(), "applied": false });
     if shown.is_empty() || args.dry_run {
         let text = match shown.is_empty() {
             true if args.invite => format!(
@@ -67,33 +67,33 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
             ),
             false => format!("\n{added} to add, {changed} to change, {removed} to remove."),
         };
-        let text = if is_markdown { report::markdown(&shown, &text) } else { text };
-        sentence(settings.format, &text, &value);
+        let text = if is_markdown { report::pull_request_comment(&shown, &text) } else { text };
+        print_result(settings.format, &text, &value);
         return Ok(CommandOutcome::Done);
     }
     if removed > 0 && !args.prune {
         let labels: Vec<&str> =
             shown.iter().filter(|it| it.action == Action::Remove).map(|it| &*it.label).collect();
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "nothing was applied, because {path} would remove {}; add that to the file, or pass --prune",
             labels.join(", ")
         )));
     }
-    if !args.yes && !is_confirmed() {
-        return Err(Failure::no("nothing was applied"));
+    if !args.yes && !prompt_to_confirm() {
+        return Err(Failure::other("nothing was applied"));
     }
-    request_remaining_steps(settings, &planned, args).await;
+    propose_templates_early(settings, &planned, args).await;
     let more = execute((settings, &mut admin), planned, args, &mut value).await?;
     let epoch = &value["epoch"];
     let text = format!(
         "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{more}"
     );
-    sentence(settings.format, &text, &value);
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 
 /// Proposes the templates now if the command will end before its change is approved, and names the steps that are left.
-async fn request_remaining_steps(
+async fn propose_templates_early(
     settings: &ClientSettings,
     ApplyPlan { steps, templates }: &ApplyPlan,
     args: &ApplyArgs,
@@ -103,7 +103,7 @@ async fn request_remaining_steps(
         && !std::io::stderr().is_terminal();
     for Step { label, change: (database, proposal), .. } in templates.iter().filter(|_| ends_early)
     {
-        note(&match templates::request(settings, (database, None), proposal).await {
+        print_note(&match templates::submit_proposal(settings, (database, None), proposal).await {
             Ok(id) => format!("The {label} waits for its own approval: writ approvals show {id}"),
             // An edge cannot analyze it for a database that does not exist yet.
             Err(failure) => format!(
@@ -112,7 +112,7 @@ async fn request_remaining_steps(
         });
     }
     if ends_early && args.invite {
-        note(
+        print_note(
             "note: to invite the new users, run `writ identities invite` after the approval, or pass --wait.",
         );
     }
@@ -131,11 +131,12 @@ async fn execute(
         {
             let files: Vec<_> =
                 apply.policies.iter().flat_map(|it| it.files.clone()).map(Into::into).collect();
-            apply.plan = policy::plan::for_approver((settings, &args.approval.lake), &files).await;
+            apply.plan =
+                policy::plan::plan_text_for_approver((settings, &args.approval.lake), &files).await;
         }
     }
-    let changes = request(steps.iter().map(|(step, _)| step), false);
-    let applied = client::once_approved(admin, args.approval.wait, async |admin| {
+    let changes = build_apply_request(steps.iter().map(|(step, _)| step), false);
+    let applied = client::submit_with_approval(admin, args.approval.wait, async |admin| {
         Ok(admin
             .apply(changes.clone())
             .await?
@@ -145,9 +146,9 @@ async fn execute(
     (value["applied"], value["epoch"]) = (json!(true), json!(applied.epoch));
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
-        let id = templates::request(settings, (&database, None), &proposal).await.map_err(
+        let id = templates::submit_proposal(settings, (&database, None), &proposal).await.map_err(
             |failure| {
-                Failure::no(format!(
+                Failure::other(format!(
                     "the other sections are applied, but the {label} was not proposed: {failure}"
                 ))
             },
@@ -155,21 +156,21 @@ async fn execute(
         text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
         value["requests"][label] = json!(id);
     }
-    for user in steps.iter().filter(|_| args.invite).filter_map(|(step, _)| new_user(step)) {
+    for user in steps.iter().filter(|_| args.invite).filter_map(|(step, _)| added_user_id(step)) {
         match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await {
             Ok(reply) => {
-                let invitation = IssuedToken::invitation(settings, reply.into_inner()).text;
+                let invitation = IssuedToken::from_invitation(settings, reply.into_inner()).text;
                 text += &format!("\n\n# {user} logs in with this:\nwrit join {invitation}");
                 value["invitations"][user] = json!(invitation);
             }
             Err(status) => {
                 let failed = || {
-                    Failure::no(format!(
+                    Failure::other(format!(
                         "the file is applied, but {user} was not invited: {}",
                         status.message()
                     ))
                 };
-                let id = client::awaited_request(&status).ok_or_else(failed)?;
+                let id = client::pending_request_id(&status).ok_or_else(failed)?;
                 text += &format!(
                     "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
                 );
@@ -181,51 +182,51 @@ async fn execute(
 }
 
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
-async fn plan(
+async fn build_plan(
     (settings, admin): (&ClientSettings, &mut AdminClient),
     manifest: &Manifest,
     args: &ApplyArgs,
 ) -> Result<ApplyPlan> {
     let directory = args.file.parent().unwrap_or(Path::new("."));
-    let current = current_state(admin).await?;
+    let current = fetch_current_state(admin).await?;
     let listed = manifest.environments.as_ref();
     for environment in current
         .environments
         .iter()
         .filter(|it| listed.is_some_and(|all| !all.contains_key(&it.name)))
     {
-        note(&format!(
+        print_note(&format!(
             "note: environment {} is not in the file. It stays, because environments cannot be removed.",
             environment.name
         ));
     }
-    for doubt in plan::doubts(manifest, &current) {
-        note(&format!("note: {doubt}"));
+    for doubt in plan::typo_warnings(manifest, &current) {
+        print_note(&format!("note: {doubt}"));
     }
-    let mut more = rules::column_tags(admin, manifest).await?;
+    let mut more = rules::column_tag_steps(admin, manifest).await?;
     if let Some(spec) = &manifest.two_administrators {
-        more.push(rules::rule_options(admin, spec).await?);
+        more.push(rules::rule_options_step(admin, spec).await?);
     }
     if let Some(path) = &manifest.policies {
         let declared = rules::declared_names(manifest);
         let files =
             policy::read_checked(settings, &[directory.join(path)], &declared, args.allow_unknown)
                 .await?;
-        more.push(rules::policy(admin, &files).await?);
+        more.push(rules::policy_step(admin, &files).await?);
     }
     let (templates, mut steps) = match &manifest.templates {
-        Some(path) => rules::templates(admin, &directory.join(path)).await?,
+        Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
         None => Default::default(),
     };
-    steps.extend(plan::steps(manifest, &current, directory, more)?);
-    let results = admin.apply(request(steps.iter(), true)).await?.into_inner().results;
+    steps.extend(plan::plan_steps(manifest, &current, directory, more)?);
+    let results = admin.apply(build_apply_request(steps.iter(), true)).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
     Ok(ApplyPlan { steps: effective.collect(), templates })
 }
 
-async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
+async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
     // Only an administrator receives every setting of a database, and may make this call.
-    admin.apply(request([].iter(), true)).await?;
+    admin.apply(build_apply_request([].iter(), true)).await?;
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let databases = databases
         .into_iter()
@@ -233,7 +234,7 @@ async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
         .collect::<std::result::Result<_, writ_proto::convert::ConvertError>>();
     let mut current = CurrentState {
         databases: databases.map_err(|error| {
-            Failure::no(format!("could not decode a database: {error}; upgrade this program"))
+            Failure::other(format!("could not decode a database: {error}; upgrade this program"))
         })?,
         environments: admin.list_environments(v1::Empty {}).await?.into_inner().environments,
         principals: admin.list_identities(v1::Empty {}).await?.into_inner().principals,
@@ -250,14 +251,17 @@ async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
     Ok(current)
 }
 
-fn request<'a>(steps: impl Iterator<Item = &'a Step>, dry_run: bool) -> v1::ApplyRequest {
+fn build_apply_request<'a>(
+    steps: impl Iterator<Item = &'a Step>,
+    dry_run: bool,
+) -> v1::ApplyRequest {
     let change =
         |step: &Step| v1::Change { label: step.label.clone(), change: Some(step.change.clone()) };
     v1::ApplyRequest { changes: steps.map(change).collect(), dry_run }
 }
 
 /// Returns the ID of the user that a step adds.
-fn new_user(step: &Step) -> Option<&str> {
+fn added_user_id(step: &Step) -> Option<&str> {
     let Change::Command(v1::Command { command: Some(Command::AddPrincipal(add)) }) = &step.change
     else {
         return None;
@@ -266,7 +270,7 @@ fn new_user(step: &Step) -> Option<&str> {
 }
 
 /// Asks the user, if there is one.
-fn is_confirmed() -> bool {
+fn prompt_to_confirm() -> bool {
     if !std::io::stdin().is_terminal() {
         return true;
     }

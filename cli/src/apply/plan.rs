@@ -13,11 +13,11 @@ use writ_proto::v1::federation_change::Change as TrustChange;
 use writ_proto::v1::federation_setting::Kind;
 
 use super::file::{ChannelSpec, EnvironmentSpec, Manifest, ProviderSpec, SecretReader};
-use crate::args::{StaleBehavior, duration_ms};
+use crate::args::{StaleBehavior, parse_duration_ms};
 use crate::commands::environments::STALENESS_MAX_MS;
 use crate::commands::identity_providers;
 use crate::failure::{Failure, Result};
-use crate::output::span;
+use crate::output::format_duration;
 
 /// The configuration that the control plane has now.
 #[derive(Debug, Default)]
@@ -50,11 +50,11 @@ pub(super) struct Step<C = Change> {
     pub(super) change: C,
 }
 
-pub(super) fn command(command: Command) -> Change {
+pub(super) fn command_change(command: Command) -> Change {
     Change::Command(v1::Command { command: Some(command) })
 }
 
-fn trust(change: TrustChange) -> Change {
+fn trust_change(change: TrustChange) -> Change {
     Change::Federation(v1::FederationChange { change: Some(change) })
 }
 
@@ -77,8 +77,8 @@ impl<C> Step<C> {
     }
 
     /// Notes a secret that could not be compared.
-    fn with_secrets(mut self, secrets: SecretReader) -> Self {
-        if let Some(variable) = secrets.missing.filter(|_| self.action == Action::Change) {
+    fn note_missing_secret(mut self, secrets: SecretReader) -> Self {
+        if let Some(variable) = secrets.missing_variable.filter(|_| self.action == Action::Change) {
             self.action = if self.details.is_empty() { Action::Unknown } else { Action::Change };
             self.details.push(format!("not fully compared, because ${variable} is not set"));
         }
@@ -90,13 +90,13 @@ impl<C> Step<C> {
     }
 }
 
-fn in_context(label: &str) -> impl Fn(Failure) -> Failure {
+fn prefix_error_with(label: &str) -> impl Fn(Failure) -> Failure {
     move |failure| Failure::usage(format!("{label}: {failure}"))
 }
 
 /// Returns the steps, in an order in which each finds what it refers to. `directory` contains the file.
 /// `more` has the steps that follow the databases.
-pub(super) fn steps(
+pub(super) fn plan_steps(
     manifest: &Manifest,
     current: &CurrentState,
     directory: &Path,
@@ -105,7 +105,7 @@ pub(super) fn steps(
     let mut steps = Vec::new();
     if let Some(environments) = &manifest.environments {
         for (name, spec) in environments {
-            steps.extend(environment(
+            steps.extend(environment_steps(
                 name,
                 spec.as_ref().unwrap_or(&EnvironmentSpec::default()),
                 current,
@@ -119,35 +119,39 @@ pub(super) fn steps(
             let name = qualified(database.environment.as_str(), database.name.as_str());
             steps.push(Step::remove(
                 format!("database {name}"),
-                command(Command::RemoveDatabase(v1::RemoveDatabase { name })),
+                command_change(Command::RemoveDatabase(v1::RemoveDatabase { name })),
             ));
         }
     }
     steps.extend(more);
-    let (additions, reductions) = memberships(manifest, current)?;
+    let (additions, reductions) = membership_steps(manifest, current)?;
     steps.extend(additions);
     if let Some(specs) = &manifest.identity_providers {
-        steps.extend(providers(specs, current, directory, manifest.is_dry_run)?);
+        steps.extend(provider_steps(specs, current, directory, manifest.is_dry_run)?);
     }
     if let Some(specs) = &manifest.channels {
-        steps.extend(channels(specs, current, manifest.is_dry_run)?);
+        steps.extend(channel_steps(specs, current, manifest.is_dry_run)?);
     }
     // These come last, because callers may remove themselves from `admins`.
     steps.extend(reductions);
     Ok(steps)
 }
 
-fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Result<Vec<Step>> {
+fn environment_steps(
+    name: &str,
+    spec: &EnvironmentSpec,
+    current: &CurrentState,
+) -> Result<Vec<Step>> {
     let label = format!("environment {name}");
     let old = current.environments.iter().find(|it| it.name == name);
-    let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), duration_ms);
+    let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), parse_duration_ms);
     // An environment that is older than the setting keeps its behavior until the file names one.
     let is_older = old.is_some_and(|old| old.protected.is_none());
     let protected = spec.protected.or(Some(true).filter(|_| !is_older));
     let new = v1::Environment {
         name: name.to_owned(),
         protected: writ_model::config::stored_protection(name, protected),
-        staleness_max_ms: staleness.map_err(Failure::usage).map_err(in_context(&label))?,
+        staleness_max_ms: staleness.map_err(Failure::usage).map_err(prefix_error_with(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
         // `writ environments add` manages client authentication.
         logins: old.and_then(|old| old.logins.clone()),
@@ -160,24 +164,26 @@ fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Re
             .to_lowercase()
             .replace('_', "-");
         let protected = writ_model::config::is_protected(&it.name, it.protected);
-        json!({ "protected": protected, "staleness_max": span(it.staleness_max_ms), "when_stale": when_stale })
+        json!({ "protected": protected, "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale })
     };
     let mut steps = Vec::new();
     if old != Some(&new) {
-        let change =
-            command(Command::AddEnvironment(v1::AddEnvironment { environment: Some(new.clone()) }));
+        let change = command_change(Command::AddEnvironment(v1::AddEnvironment {
+            environment: Some(new.clone()),
+        }));
         steps.push(Step::set(label, old.map(settings).as_ref(), &settings(&new), change));
     }
     for (database, spec) in &spec.databases {
         let label = format!("database {}", qualified(name, database));
-        let new = spec.to_model(name, database).map_err(in_context(&label))?;
+        let new = spec.to_model(name, database).map_err(prefix_error_with(&label))?;
         let old = current
             .databases
             .iter()
             .find(|it| it.environment == new.environment && it.name == new.name);
         if old != Some(&new) {
-            let change =
-                command(Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) }));
+            let change = command_change(Command::AddDatabase(v1::AddDatabase {
+                database: Some((&new).into()),
+            }));
             steps.push(Step::set(label, old.map(|old| json!(old)).as_ref(), &json!(new), change));
         }
     }
@@ -186,7 +192,7 @@ fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Re
 
 /// Returns a note about each name that may be a mistake: a new group that resembles an existing one, or an
 /// owner that is no group.
-pub(super) fn doubts(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
+pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
     let granted = current.mappings.iter().map(|it| &it.group);
     let existing: BTreeSet<&String> =
         current.principals.iter().flat_map(|it| &it.groups).chain(granted).collect();
@@ -209,7 +215,7 @@ pub(super) fn doubts(manifest: &Manifest, current: &CurrentState) -> Vec<String>
         environments.flat_map(|it| &it.databases).filter(|(_, it)| !it.owner.contains(':'));
     let empty =
         owners.filter(|(_, it)| !existing.contains(&it.owner) && !listed.contains(&it.owner));
-    let named = principals(manifest);
+    let named = declared_principals(manifest);
     let disabled = current.principals.iter().filter(|it| it.disabled && named.contains_key(&it.id));
     let disabled = disabled
         .map(|it| format!("{0} stays disabled until you run `writ identities enable {0}`.", it.id));
@@ -228,7 +234,7 @@ fn principal_id(kind: &str, name: &str) -> String {
 }
 
 /// Returns every principal that the file names, with its listed groups.
-pub(super) fn principals(manifest: &Manifest) -> BTreeMap<String, BTreeSet<String>> {
+pub(super) fn declared_principals(manifest: &Manifest) -> BTreeMap<String, BTreeSet<String>> {
     let services = manifest.services.iter().flatten().map(|it| principal_id("service", it));
     let agents = manifest.agents.iter().flatten().map(|it| principal_id("agent", it.0));
     let mut wanted: BTreeMap<_, BTreeSet<_>> =
@@ -242,17 +248,17 @@ pub(super) fn principals(manifest: &Manifest) -> BTreeMap<String, BTreeSet<Strin
 }
 
 /// Returns the principal for which a declared agent acts. It is empty if there is none.
-fn sponsor(manifest: &Manifest, id: &str) -> Option<String> {
+fn agent_sponsor(manifest: &Manifest, id: &str) -> Option<String> {
     let (_, spec) =
         manifest.agents.iter().flatten().find(|it| principal_id("agent", it.0) == id)?;
     Some(spec.iter().flat_map(|it| &it.on_behalf_of).map(|it| principal_id("user", it)).collect())
 }
 
 /// Returns the steps that disable the services and agents that their section lacks.
-fn unlisted_programs(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
-    let (wanted, mut steps) = (principals(manifest), Vec::new());
+fn disable_unlisted_steps(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
+    let (wanted, mut steps) = (declared_principals(manifest), Vec::new());
     for v1::Principal { id, on_behalf_of, disabled, .. } in &current.principals {
-        if sponsor(manifest, id).is_some_and(|it| it != *on_behalf_of) {
+        if agent_sponsor(manifest, id).is_some_and(|it| it != *on_behalf_of) {
             return Err(Failure::usage(format!(
                 "{id} has on_behalf_of {on_behalf_of:?}, which cannot change; give the new agent another name"
             )));
@@ -262,7 +268,7 @@ fn unlisted_programs(manifest: &Manifest, current: &CurrentState) -> Result<Vec<
         if has_section && !disabled && !wanted.contains_key(id) {
             steps.push(Step::remove(
                 id.clone(),
-                command(Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() })),
+                command_change(Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() })),
             ));
         }
     }
@@ -270,8 +276,8 @@ fn unlisted_programs(manifest: &Manifest, current: &CurrentState) -> Result<Vec<
 }
 
 /// Returns the steps that add principals and memberships, and those that end them.
-fn memberships(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>, Vec<Step>)> {
-    let mut wanted = principals(manifest);
+fn membership_steps(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>, Vec<Step>)> {
+    let mut wanted = declared_principals(manifest);
     // A provider decides who is in a group that it grants.
     let is_managed = |group: &String| {
         manifest.groups.iter().any(|it| it.contains_key(group))
@@ -279,9 +285,9 @@ fn memberships(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>
     };
     let list = |groups: &[String]| groups.join(", ");
     let set = |id: &String, groups: Vec<String>| {
-        command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
+        command_change(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
-    let (mut additions, mut reductions) = (Vec::new(), unlisted_programs(manifest, current)?);
+    let (mut additions, mut reductions) = (Vec::new(), disable_unlisted_steps(manifest, current)?);
     for v1::Principal { id, groups: old, .. } in &current.principals {
         let listed = wanted.remove(id).unwrap_or_default();
         let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();
@@ -305,7 +311,8 @@ fn memberships(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>
     let (agents, others): (Vec<_>, Vec<_>) =
         wanted.into_iter().partition(|it| it.0.starts_with("agent:"));
     for (id, groups) in others.into_iter().chain(agents) {
-        let on_behalf_of = sponsor(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
+        let on_behalf_of =
+            agent_sponsor(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
         let on_behalf_of = on_behalf_of
             .ok_or_else(|| Failure::usage(format!("{id} does not exist; add it to `agents`")))?;
         let groups: Vec<String> = groups.into_iter().collect();
@@ -321,13 +328,13 @@ fn memberships(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>
             ..Default::default()
         };
         let change =
-            command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }));
+            command_change(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }));
         additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
     }
     Ok((additions, reductions))
 }
 
-fn providers(
+fn provider_steps(
     specs: &BTreeMap<String, ProviderSpec>,
     current: &CurrentState,
     directory: &Path,
@@ -352,16 +359,20 @@ fn providers(
     {
         steps.push(Step::remove(
             format!("identity provider {name}"),
-            trust(TrustChange::RemoveProvider(name.clone())),
+            trust_change(TrustChange::RemoveProvider(name.clone())),
         ));
     }
     for (name, spec) in specs {
         let label = format!("identity provider {name}");
         let mut secrets = SecretReader::new(is_dry_run);
-        let new = spec.to_message(name, directory, &mut secrets).map_err(in_context(&label))?;
+        let new =
+            spec.to_message(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
         let old = current.providers.iter().find(|it| it.name == *name).map(settings);
-        let (new, change) = (settings(&new), trust(identity_providers::add(Kind::Provider(new))));
-        steps.push(Step::set(label, old.as_ref(), &new, change).with_secrets(secrets));
+        let (new, change) = (
+            settings(&new),
+            trust_change(identity_providers::add_trust_change(Kind::Provider(new))),
+        );
+        steps.push(Step::set(label, old.as_ref(), &new, change).note_missing_secret(secrets));
         let pairs = spec
             .groups
             .iter()
@@ -378,7 +389,7 @@ fn providers(
                 describe(mapping),
                 None,
                 &Value::Null,
-                trust(identity_providers::add(Kind::Mapping(mapping.clone()))),
+                trust_change(identity_providers::add_trust_change(Kind::Mapping(mapping.clone()))),
             ));
         }
         for mapping in
@@ -386,14 +397,14 @@ fn providers(
         {
             steps.push(Step::remove(
                 describe(mapping),
-                trust(TrustChange::RemoveMapping(mapping.clone())),
+                trust_change(TrustChange::RemoveMapping(mapping.clone())),
             ));
         }
     }
     Ok(steps)
 }
 
-fn channels(
+fn channel_steps(
     specs: &BTreeMap<String, ChannelSpec>,
     current: &CurrentState,
     is_dry_run: bool,
@@ -408,13 +419,13 @@ fn channels(
     for (name, spec) in specs {
         let label = format!("channel {name}");
         let mut secrets = SecretReader::new(is_dry_run);
-        let new = spec.to_message(name, &mut secrets).map_err(in_context(&label))?;
+        let new = spec.to_message(name, &mut secrets).map_err(prefix_error_with(&label))?;
         let old =
             current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
         let mut step =
             Step::set(label, old.as_ref(), &settings(&new.filter), Change::AddChannel(new))
-                .with_secrets(secrets);
-        step.details.push(format!("sends to {}", spec.destination()));
+                .note_missing_secret(secrets);
+        step.details.push(format!("sends to {}", spec.describe_destination()));
         steps.push(step);
     }
     for name in current.channels.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
@@ -433,7 +444,7 @@ mod tests {
 
     fn plan(text: &str, current: &CurrentState) -> Vec<(Action, String)> {
         let steps =
-            steps(&Manifest::parse(text).expect("valid"), current, Path::new("."), Vec::new())
+            plan_steps(&Manifest::parse(text).expect("valid"), current, Path::new("."), Vec::new())
                 .expect("a plan");
         steps.into_iter().map(|step| (step.action, step.label)).collect()
     }
@@ -465,10 +476,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_reads_only_the_variables_that_are_meant_for_it() {
+    fn a_manifest_cannot_read_unrelated_environment_variables() {
         let manifest =
             Manifest::parse("channels: {chat: {slack: {url_env: PATH}}}").expect("valid");
-        let failure = steps(&manifest, &CurrentState::default(), Path::new("."), Vec::new())
+        let failure = plan_steps(&manifest, &CurrentState::default(), Path::new("."), Vec::new())
             .expect_err("refused");
         assert!(failure.to_string().contains("the file cannot read PATH"), "{failure}");
     }
@@ -481,7 +492,7 @@ mod tests {
             let text = format!(
                 "environments: {{prod: {{databases: {{shop: {{owner: {owner}, host: h, username: u}}}}}}}}\ngroups: {{{group}: [a]}}"
             );
-            doubts(&Manifest::parse(&text).expect("valid"), &current).len()
+            typo_warnings(&Manifest::parse(&text).expect("valid"), &current).len()
         };
         assert_eq!(
             [count("dba", "new"), count("new", "new"), count("dbz", "new"), count("dba", "dbas")],
@@ -490,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_in_the_file_is_named_with_its_line() {
+    fn manifest_errors_include_the_line_number() {
         let problem = |text| Manifest::parse(text).expect_err("a mistake");
         assert_eq!(
             problem("environments:\n  prod:\n    databses: {}"),

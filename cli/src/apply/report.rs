@@ -15,7 +15,7 @@ pub(super) struct ShownChange {
 }
 
 impl ShownChange {
-    pub(super) fn of_step<C>(step: &Step<C>, result: v1::ChangeResult) -> Self {
+    pub(super) fn from_step<C>(step: &Step<C>, result: v1::ChangeResult) -> Self {
         let waits = result.needs_approval && step.action != Action::Unknown;
         let remark = if waits { " (needs a second administrator)" } else { "" };
         Self {
@@ -27,12 +27,12 @@ impl ShownChange {
         }
     }
 
-    pub(super) fn of_template<C>(step: &Step<C>) -> Self {
+    pub(super) fn from_template<C>(step: &Step<C>) -> Self {
         let result = v1::ChangeResult { needs_approval: true, ..Default::default() };
-        Self { remark: " (needs its own approval)", ..Self::of_step(step, result) }
+        Self { remark: " (needs its own approval)", ..Self::from_step(step, result) }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let sign = match self.action {
             Action::Add => '+',
             Action::Change => '~',
@@ -47,15 +47,15 @@ impl ShownChange {
         })
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         let (action, result) = (format!("{:?}", self.action).to_lowercase(), &self.result);
         json!({ "action": action, "object": self.label, "details": self.details, "needs_approval": result.needs_approval })
     }
 }
 
 /// Returns a comment for a pull request.
-pub(super) fn markdown(changes: &[ShownChange], summary: &str) -> String {
-    let lines: String = changes.iter().map(|it| it.text() + "\n").collect();
+pub(super) fn pull_request_comment(changes: &[ShownChange], summary: &str) -> String {
+    let lines: String = changes.iter().map(|it| it.to_text() + "\n").collect();
     // A sign colors its line only in the first column.
     let lines = lines
         .replace("\n    +", "\n+")

@@ -11,10 +11,10 @@ use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::file::{DatabaseSpec, Manifest};
-use super::plan::{Action, Step, command, principals};
+use super::plan::{Action, Step, command_change, declared_principals};
 use crate::client::AdminClient;
 use crate::commands::approvals::templates;
-use crate::commands::databases::parts;
+use crate::commands::databases::split_column_path;
 use crate::commands::policy::files;
 use crate::failure::{Failure, Result};
 
@@ -26,7 +26,9 @@ const HARMLESS: &str = "harmless";
 pub(super) type TemplateStep = Step<(String, TemplateProposal)>;
 
 /// Iterates over the environment, name and settings of each database.
-fn databases(manifest: &Manifest) -> impl Iterator<Item = (&String, &String, &DatabaseSpec)> {
+fn declared_databases(
+    manifest: &Manifest,
+) -> impl Iterator<Item = (&String, &String, &DatabaseSpec)> {
     let environments = manifest.environments.iter().flatten();
     environments.flat_map(|(environment, spec)| {
         spec.iter().flat_map(|it| &it.databases).map(move |(name, spec)| (environment, name, spec))
@@ -36,23 +38,26 @@ fn databases(manifest: &Manifest) -> impl Iterator<Item = (&String, &String, &Da
 /// Returns the names that a policy may use because the file declares them.
 pub(super) fn declared_names(manifest: &Manifest) -> Vec<(Kind, String)> {
     let mut names: Vec<_> =
-        principals(manifest).into_keys().map(|id| (Kind::Principal, id)).collect();
+        declared_principals(manifest).into_keys().map(|id| (Kind::Principal, id)).collect();
     let mapped = manifest.identity_providers.iter().flatten().flat_map(|it| &it.1.groups);
     names.extend(
         manifest.groups.iter().flatten().chain(mapped).map(|it| (Kind::Group, it.0.clone())),
     );
     names
         .extend(manifest.environments.iter().flatten().map(|it| (Kind::Environment, it.0.clone())));
-    for (_, name, spec) in databases(manifest) {
+    for (_, name, spec) in declared_databases(manifest) {
         names.push((Kind::Database, name.clone()));
         names.extend(spec.columns.values().map(|tag| (Kind::Tag, tag.clone())));
     }
     names
 }
 
-pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) -> Result<Vec<Step>> {
+pub(super) async fn column_tag_steps(
+    admin: &mut AdminClient,
+    manifest: &Manifest,
+) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
-    for (environment, name, spec) in databases(manifest) {
+    for (environment, name, spec) in declared_databases(manifest) {
         let database = qualified(environment, name);
         let known = match admin
             .show_classification(v1::ShowClassificationRequest { database: database.clone() })
@@ -84,7 +89,7 @@ pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) ->
             let label = format!("tag of {name} in {database}");
             let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
             let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
-            let [schema, relation, column] = parts(name)?;
+            let [schema, relation, column] = split_column_path(name)?;
             let (database, tag) =
                 (database.clone(), if tag == HARMLESS { String::new() } else { tag.clone() });
             let set = v1::OverrideClassification {
@@ -100,7 +105,7 @@ pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) ->
                 action: Action::Change,
                 label,
                 details,
-                change: command(Command::OverrideClassification(set)),
+                change: command_change(Command::OverrideClassification(set)),
             });
         }
         for old in known
@@ -111,14 +116,14 @@ pub(super) async fn column_tags(admin: &mut AdminClient, manifest: &Manifest) ->
             let v1::ColumnClassification { schema, relation, column, .. } = old;
             let reset =
                 v1::ResetClassification { database: database.clone(), schema, relation, column };
-            steps.push(Step::remove(label, command(Command::ResetClassification(reset))));
+            steps.push(Step::remove(label, command_change(Command::ResetClassification(reset))));
         }
     }
     Ok(steps)
 }
 
-pub(super) async fn policy(admin: &mut AdminClient, proposed: &[PolicyFile]) -> Result<Step> {
-    let in_force = files::in_force(admin).await?;
+pub(super) async fn policy_step(admin: &mut AdminClient, proposed: &[PolicyFile]) -> Result<Step> {
+    let in_force = files::fetch_active(admin).await?;
     let diff = writ_node::text_diff::unified(
         "in force",
         "proposed",
@@ -135,12 +140,12 @@ pub(super) async fn policy(admin: &mut AdminClient, proposed: &[PolicyFile]) -> 
         action: Action::Change,
         label: "policy".to_owned(),
         details,
-        change: command(Command::ApplyPolicies(apply)),
+        change: command_change(Command::ApplyPolicies(apply)),
     })
 }
 
 /// Returns the step that sets the options of the two-administrator rule. An absent option keeps its value.
-pub(super) async fn rule_options(
+pub(super) async fn rule_options_step(
     admin: &mut AdminClient,
     spec: &super::file::RuleSpec,
 ) -> Result<Step> {
@@ -160,12 +165,12 @@ pub(super) async fn rule_options(
         "two-administrator rule".to_owned(),
         Some(&before),
         &after,
-        command(Command::SetRuleOptions(new)),
+        command_change(Command::SetRuleOptions(new)),
     ))
 }
 
 /// Returns the templates in `directory` that are neither active nor pending, and the steps that revoke the unlisted ones.
-pub(super) async fn templates(
+pub(super) async fn template_steps(
     admin: &mut AdminClient,
     directory: &Path,
 ) -> Result<(Vec<TemplateStep>, Vec<Step>)> {
@@ -185,13 +190,13 @@ pub(super) async fn templates(
         }
     }
     let settings = |template: &v1::Template, sql: &str| {
-        let mut value = templates::terms(template);
+        let mut value = templates::template_terms_json(template);
         value["sql"] = json!(sql);
         value
     };
     let mut proposals = Vec::new();
-    for path in files::ending_with(directory, &[".yaml", ".yml"])? {
-        let (database, proposal) = templates::read(&path)?;
+    for path in files::files_with_suffix(directory, &[".yaml", ".yml"])? {
+        let (database, proposal) = templates::read_proposal(&path)?;
         let (name, new) =
             (&proposal.template.name, settings(&(&proposal.template).into(), &proposal.sql));
         let versions = open.extract_if(.., |(_, template, it)| {
@@ -213,7 +218,7 @@ pub(super) async fn templates(
         let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
         Step::remove(
             format!("template {} in {}", template.name, request.database),
-            command(Command::RevokeApproval(revoke)),
+            command_change(Command::RevokeApproval(revoke)),
         )
     });
     Ok((proposals, revoked.collect()))

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand, ValueEnum};
 use writ_model::DelegationAmounts;
 
-use super::duration_ms;
+use super::parse_duration_ms;
 
 const BUDGET: DelegationAmounts = DelegationAmounts::DEFAULT_BUDGET;
 
@@ -36,7 +36,7 @@ pub(crate) struct RunAgent {
     #[arg(long)]
     pub(crate) purpose: String,
     /// How long the delegation lasts, at most 24h
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration_ms, default_value = "1h")]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_ms, default_value = "1h")]
     pub(crate) valid_ms: u64,
     #[command(flatten)]
     pub(crate) terms: DelegationArgs,
@@ -82,7 +82,7 @@ pub(crate) struct McpArgs {
     #[arg(long, default_value = "interactive session in an MCP client")]
     pub(crate) purpose: String,
     /// How long that delegation lasts, at most 24h
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration_ms, default_value = "8h")]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_ms, default_value = "8h")]
     pub(crate) valid_ms: u64,
     #[command(flatten)]
     pub(crate) terms: DelegationArgs,

@@ -81,7 +81,7 @@ pub(crate) enum AccessCommand {
         #[arg(long)]
         group: String,
         /// Length of the access from its approval, such as 30m or 1h
-        #[arg(long = "for", value_name = "DURATION", value_parser = super::duration_ms)]
+        #[arg(long = "for", value_name = "DURATION", value_parser = super::parse_duration_ms)]
         duration: u64,
         /// Reason for the request, shown to approvers and auditors
         #[arg(long)]
@@ -146,7 +146,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long)]
     pub(crate) reason: String,
     /// How long the command may run, at most 4h
-    #[arg(long = "for", value_name = "DURATION", value_parser = super::duration_ms, default_value = "30m")]
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::parse_duration_ms, default_value = "30m")]
     pub(crate) duration_ms: u64,
     /// Tables or columns with data that the command may drop or truncate, such as orders.note or old.*
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]

@@ -49,7 +49,7 @@ pub(crate) enum ClusterCommand {
     /// that existing tokens keep working. Edges and lakes renew their certificates automatically.
     RotateKeys {
         /// How long the previous keys stay trusted, such as 1h [default: until all tokens expire]
-        #[arg(long, value_name = "DURATION", value_parser = super::duration_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = super::parse_duration_ms)]
         overlap: Option<u64>,
         /// End the overlap of the last rotation now, which invalidates all older tokens
         ///

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{Plane, duration_ms};
+use super::{Plane, parse_duration_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EdgesCommand {
@@ -25,7 +25,7 @@ pub(crate) enum EdgesCommand {
         /// Name of the edge, as shown by `writ edges list`
         edge: String,
         /// Time after which the remaining sessions are terminated [default: 5m]
-        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         deadline: Option<u64>,
         /// Reason for the drain, shown to new clients
         #[arg(long, default_value = "", hide_default_value = true)]
@@ -68,7 +68,7 @@ pub(crate) struct JoinTokenArgs {
     #[arg(long, required_if_eq("kinds", "edge"), default_value = "", hide_default_value = true)]
     pub(crate) environment: String,
     /// How long the token is valid, such as 10m [default: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub(crate) valid: Option<u64>,
     /// Re-enroll this existing node with a new key, for example after a disk loss
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]

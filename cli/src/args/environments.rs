@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::duration_ms;
+use super::parse_duration_ms;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EnvironmentsCommand {
@@ -24,7 +24,7 @@ pub(crate) struct AddEnvironment {
     #[arg(long, value_name = "BOOL")]
     pub(crate) protected: Option<bool>,
     /// Maximum age of an edge's configuration before it counts as stale
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "1h")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "1h")]
     pub(crate) staleness_max: u64,
     /// What an edge does when its configuration is stale
     #[arg(long, default_value = "read-only")]

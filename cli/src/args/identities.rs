@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use super::duration_ms;
+use super::parse_duration_ms;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IdentitiesCommand {
@@ -50,7 +50,7 @@ pub(crate) enum IdentitiesCommand {
         /// User to invite, such as user:dana
         id: String,
         /// How long the invitation is valid, such as 1h [default: 1d]
-        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         valid: Option<u64>,
     },
     /// Run an access review: keep or disable each account, and sign off

@@ -83,7 +83,7 @@ pub(crate) struct AddProvider {
     #[arg(long = "omit-scope", value_name = "SCOPE")]
     pub(crate) omitted_scopes: Vec<String>,
     /// Parameter to add to the browser's authorization request; repeatable
-    #[arg(long = "auth-param", value_name = "NAME=VALUE", value_parser = condition)]
+    #[arg(long = "auth-param", value_name = "NAME=VALUE", value_parser = parse_claim_condition)]
     pub(crate) authorization_parameters: Vec<(String, String)>,
     /// Claim that names new users [default: a verified email, or preferred_username]
     #[arg(long, value_name = "CLAIM")]
@@ -95,7 +95,7 @@ pub(crate) struct AddProvider {
     #[arg(long, value_name = "CLAIM", default_value = "groups")]
     pub(crate) groups_claim: String,
     /// Admit only users with this claim value; repeatable
-    #[arg(long = "require-claim", value_name = "CLAIM=VALUE", value_parser = condition)]
+    #[arg(long = "require-claim", value_name = "CLAIM=VALUE", value_parser = parse_claim_condition)]
     pub(crate) required_claims: Vec<(String, String)>,
 }
 
@@ -134,14 +134,14 @@ pub(crate) struct AddWorkload {
     /// Claim value that the JWT must have; repeatable
     ///
     /// A value that ends in `/*` or `:*` matches by prefix.
-    #[arg(long = "claim", value_name = "CLAIM=VALUE", value_parser = condition, required = true)]
+    #[arg(long = "claim", value_name = "CLAIM=VALUE", value_parser = parse_claim_condition, required = true)]
     pub(crate) claims: Vec<(String, String)>,
     /// Service that the workload acts as, such as service:ci
     #[arg(long)]
     pub(crate) service: String,
 }
 
-fn condition(text: &str) -> Result<(String, String), String> {
+fn parse_claim_condition(text: &str) -> Result<(String, String), String> {
     let (claim, value) = text.split_once('=').ok_or("use the form CLAIM=VALUE")?;
     Ok((claim.to_owned(), value.to_owned()))
 }

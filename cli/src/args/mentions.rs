@@ -23,13 +23,15 @@ const READ: [&str; 11] = [
 ];
 
 /// Collects the Rust and Markdown files under `path`, except tests and the generated CLI reference.
-fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
+fn collect_source_files(path: PathBuf, found: &mut Vec<PathBuf>) {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     if ["tests", "tests.rs", "mentions.rs", "cli.md"].contains(&name.as_str()) {
         return;
     }
     match fs::read_dir(&path) {
-        Ok(entries) => entries.for_each(|entry| files(entry.expect("an entry").path(), found)),
+        Ok(entries) => {
+            entries.for_each(|entry| collect_source_files(entry.expect("an entry").path(), found))
+        }
         Err(_) if name.ends_with(".rs") || name.ends_with(".md") => found.push(path),
         Err(_) => {}
     }
@@ -37,7 +39,7 @@ fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
 
 /// Returns the command lines that `text` mentions: in backticks, in hints and, for a Markdown page,
 /// in examples.
-fn mentions(text: &str, is_page: bool) -> Vec<String> {
+fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
     // Join continued string literals, comment lines and the lines of a paragraph.
     let mut whole = String::new();
     for line in text.lines() {
@@ -71,7 +73,7 @@ fn mentions(text: &str, is_page: bool) -> Vec<String> {
 
 /// Splits a command line into words, up to the first shell operator. Placeholders are dropped, and
 /// a quoted string counts as one word.
-fn words(line: &str) -> Vec<String> {
+fn split_command_line(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (number, part) in line.replace("\\\"", "\"").split('"').enumerate() {
         match number % 2 {
@@ -88,13 +90,13 @@ fn words(line: &str) -> Vec<String> {
 }
 
 /// Returns the first unknown subcommand or flag in `line`, which holds the arguments after `writ`.
-fn problem(line: &str) -> Option<String> {
+fn find_unknown_argument(line: &str) -> Option<String> {
     let mut cli = Cli::command();
     cli.build();
     // A message about any service names it with a placeholder.
     let line = &line.replace("{name} --config", "edge --config");
     let mut command: &Command = &cli;
-    let mut words = words(line).into_iter().peekable();
+    let mut words = split_command_line(line).into_iter().peekable();
     while let Some(word) = words.next() {
         let word = word.trim_end_matches([';', ',', '.', ':', ')', '\'']);
         if let Some(flag) = word.strip_prefix("--") {
@@ -120,17 +122,18 @@ fn problem(line: &str) -> Option<String> {
 }
 
 #[test]
-fn every_command_that_people_are_told_is_there() {
+fn every_command_mentioned_in_docs_and_messages_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
-    READ.iter().for_each(|path| files(root.join(path), &mut all));
+    READ.iter().for_each(|path| collect_source_files(root.join(path), &mut all));
     let (mut count, mut wrong) = (0, Vec::new());
     for path in all {
         let text = fs::read_to_string(&path).expect("a text");
-        for line in mentions(&text, path.extension().is_some_and(|e| e == "md")) {
+        for line in mentioned_commands(&text, path.extension().is_some_and(|e| e == "md")) {
             count += 1;
             wrong.extend(
-                problem(&line).map(|why| format!("{}: `writ {line}`: {why}", path.display())),
+                find_unknown_argument(&line)
+                    .map(|why| format!("{}: `writ {line}`: {why}", path.display())),
             );
         }
     }
@@ -139,18 +142,18 @@ fn every_command_that_people_are_told_is_there() {
 }
 
 #[test]
-fn a_command_that_is_not_there_is_found() {
+fn mentions_of_unknown_subcommands_and_flags_are_detected() {
     let rust =
         "list: \"writ databases environments\",\n\"say `writ edges \\\n    remov {name}` first\"";
     let page = "Text.\n\n    writ audit verify DIR --kee FILE   # proves it\n    TOKEN=$(writ token isue)\n";
-    let found: Vec<_> = [mentions(rust, false), mentions(page, true)].concat();
-    let wrong: Vec<_> = found.iter().filter_map(|line| problem(line)).collect();
+    let found: Vec<_> = [mentioned_commands(rust, false), mentioned_commands(page, true)].concat();
+    let wrong: Vec<_> = found.iter().filter_map(|line| find_unknown_argument(line)).collect();
     assert_eq!(wrong, ["no `remov`", "no `environments`", "no --kee", "no `isue`"]);
     for right in [
         "edges kill SESSION --reason \"it blocks the shop\"",
         "join-token … --replace edge-1",
         "login --invitation",
     ] {
-        assert_eq!(problem(right), None, "{right}");
+        assert_eq!(find_unknown_argument(right), None, "{right}");
     }
 }

@@ -263,7 +263,7 @@ impl Command {
     }
 
     /// Returns true if the command creates data directories or files in them.
-    pub(crate) fn keeps_data(&self) -> bool {
+    pub(crate) fn writes_data_directory(&self) -> bool {
         let restores = matches!(
             self,
             Self::Cluster {
@@ -347,6 +347,6 @@ pub(crate) struct ConnectArgs {
 }
 
 /// Parses a duration such as `500ms`, `90s`, `30m`, `8h` or `1d` into milliseconds.
-pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
     text.parse::<writ_model::DurationMs>().map(|length| length.0).map_err(|error| error.to_string())
 }

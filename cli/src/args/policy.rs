@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use writ_model::PrincipalId;
 
-use super::{LakeAddress, duration_ms};
+use super::{LakeAddress, parse_duration_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -32,7 +32,7 @@ pub(crate) enum PolicyCommand {
         /// Directory with Cedar files, test files and snapshots
         dir: PathBuf,
         /// Fail if a snapshot is older than this
-        #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = duration_ms)]
+        #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_duration_ms)]
         max_age: u64,
     },
     /// Replay recorded statements under a proposed policy, and report what would change
@@ -150,7 +150,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "ID", conflicts_with = "paths")]
     pub(crate) request: Option<String>,
     /// Replay the statements of this period
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_duration_ms)]
     pub(crate) since: u64,
     /// Format of the report
     #[arg(long, value_enum, default_value = "text")]
@@ -164,7 +164,7 @@ pub(crate) struct ObserveArgs {
     /// The service, such as service:chat
     pub(crate) service: PrincipalId,
     /// Length of observe mode, at most 30d
-    #[arg(long = "for", value_name = "DURATION", default_value = "7d", value_parser = duration_ms)]
+    #[arg(long = "for", value_name = "DURATION", default_value = "7d", value_parser = parse_duration_ms)]
     pub(crate) duration: u64,
     /// Reason for the approver and the audit log
     #[arg(long, required_unless_present = "stop")]
@@ -179,7 +179,7 @@ pub(crate) struct SuggestArgs {
     /// The service, such as service:chat
     pub(crate) service: PrincipalId,
     /// Use the statements of this period
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = duration_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration_ms)]
     pub(crate) since: u64,
     /// Also write templates into this directory, as an alternative to the rules for single changes
     #[arg(long, value_name = "DIR")]

@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory, Parser};
 
-use super::{Cli, GLOBAL_OPTIONS, duration_ms};
+use super::{Cli, GLOBAL_OPTIONS, parse_duration_ms};
 
 /// Returns `command` and all commands below it, each with its full name.
 fn all_commands(name: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
@@ -59,18 +59,18 @@ fn global_options_are_listed_under_their_own_heading() {
 }
 
 #[test]
-fn the_command_line_is_well_formed() {
+fn the_clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn lengths_of_time_have_units() {
-    assert_eq!(duration_ms("90s"), Ok(90_000));
-    assert_eq!(duration_ms("1d"), Ok(86_400_000));
-    assert_eq!(duration_ms("250ms"), Ok(250));
-    assert!(duration_ms("90").is_err());
-    assert!(duration_ms("s").is_err());
-    assert!(duration_ms("99999999999999999999d").is_err());
+fn parsing_a_duration_requires_a_number_and_a_unit() {
+    assert_eq!(parse_duration_ms("90s"), Ok(90_000));
+    assert_eq!(parse_duration_ms("1d"), Ok(86_400_000));
+    assert_eq!(parse_duration_ms("250ms"), Ok(250));
+    assert!(parse_duration_ms("90").is_err());
+    assert!(parse_duration_ms("s").is_err());
+    assert!(parse_duration_ms("99999999999999999999d").is_err());
 }
 
 #[test]

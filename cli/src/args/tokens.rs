@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use writ_node::token::Audience;
 
-use super::duration_ms;
+use super::parse_duration_ms;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -20,7 +20,7 @@ pub(crate) enum TokenCommand {
         /// How long the token is valid, such as 30m or 8h
         ///
         /// By default, for the control plane's token lifetime, but no longer than your own login.
-        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         valid: Option<u64>,
     },
     /// List the valid tokens of agents and services

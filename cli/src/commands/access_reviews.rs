@@ -8,10 +8,10 @@ use std::path::Path;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use crate::client;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{note, say};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{print_note, say};
 use crate::settings::ClientSettings;
 
 /// Maximum number of accounts in one review command.
@@ -29,7 +29,7 @@ struct ReviewAnswer {
 
 /// Parses answers, one per line: principal, `keep` or `disable`, and a reason. Skips the header and
 /// lines without an answer.
-fn answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
+fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     let text = text.trim_start_matches('\u{feff}');
     let has_groups = text.starts_with(TITLE);
@@ -56,8 +56,8 @@ fn answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     Ok(answers)
 }
 
-fn ask(question: &str) -> Result<String> {
-    let failed = |error: io::Error| Failure::no(format!("could not read the answer: {error}"));
+fn prompt_line(question: &str) -> Result<String> {
+    let failed = |error: io::Error| Failure::other(format!("could not read the answer: {error}"));
     eprint!("{question} ");
     io::stderr().flush().map_err(failed)?;
     let mut line = String::new();
@@ -65,7 +65,7 @@ fn ask(question: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
-fn shown(account: &v1::Principal) -> String {
+fn describe_account(account: &v1::Principal) -> String {
     let groups = match account.groups.as_slice() {
         [] => "no groups".to_owned(),
         groups => format!("in {}", groups.join(", ")),
@@ -77,7 +77,10 @@ fn shown(account: &v1::Principal) -> String {
 }
 
 /// Returns the delegation chain of `id`: the account itself, the principal it acts for, and so on.
-fn chain<'a>(everyone: &'a [v1::Principal], id: &'a str) -> impl Iterator<Item = &'a str> {
+fn delegation_chain<'a>(
+    everyone: &'a [v1::Principal],
+    id: &'a str,
+) -> impl Iterator<Item = &'a str> {
     let behind = move |id: &&'a str| {
         let account = everyone.iter().find(|account| account.id == *id)?;
         Some(account.on_behalf_of.as_str()).filter(|behind| !behind.is_empty())
@@ -87,20 +90,22 @@ fn chain<'a>(everyone: &'a [v1::Principal], id: &'a str) -> impl Iterator<Item =
 
 /// Returns the enabled accounts that `me` may review. This excludes `me`, the principals it acts
 /// for, and those that act for it.
-fn of_others(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principal> {
+fn reviewable_accounts(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principal> {
     let is_others = |account: &&v1::Principal| {
-        !chain(everyone, &account.id).any(|id| id == me)
-            && !chain(everyone, me).any(|id| id == account.id)
+        !delegation_chain(everyone, &account.id).any(|id| id == me)
+            && !delegation_chain(everyone, me).any(|id| id == account.id)
     };
     everyone.iter().filter(|account| !account.disabled).filter(is_others).cloned().collect()
 }
 
 /// Prompts for a decision on each account. An empty answer skips the account.
-fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
+fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
         let keep = loop {
-            match ask(&format!("{} [keep/disable/later]", shown(account)))?.as_str() {
+            match prompt_line(&format!("{} [keep/disable/later]", describe_account(account)))?
+                .as_str()
+            {
                 "k" | "keep" => break Some(true),
                 "d" | "disable" => break Some(false),
                 "" | "l" | "later" => break None,
@@ -108,14 +113,14 @@ fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
             }
         };
         if let Some(keep) = keep {
-            let note = if keep { String::new() } else { ask("  why?")? };
+            let note = if keep { String::new() } else { prompt_line("  why?")? };
             answers.insert(account.id.clone(), ReviewAnswer { keep, note });
         }
     }
     let gone = answers.values().filter(|said| !said.keep).count();
     let sure = format!("Sign off on {} accounts, {gone} of them disabled? [yes/no]", answers.len());
-    if answers.is_empty() || ask(&sure)? != "yes" {
-        return Err(Failure::no("nothing was signed"));
+    if answers.is_empty() || prompt_line(&sure)? != "yes" {
+        return Err(Failure::other("nothing was signed"));
     }
     Ok(answers)
 }
@@ -125,10 +130,12 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     let mut admin = client::connect(settings).await?;
     let me = admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
     let everyone = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
-    let accounts = of_others(&everyone, &me);
+    let accounts = reviewable_accounts(&everyone, &me);
     let mut answers = match given {
-        Some(path) => answers(&std::fs::read_to_string(path).map_err(|error| file(path, error))?)?,
-        None if io::stdin().is_terminal() => asked(&accounts)?,
+        Some(path) => {
+            parse_answers(&std::fs::read_to_string(path).map_err(|error| file_error(path, error))?)?
+        }
+        None if io::stdin().is_terminal() => prompt_for_answers(&accounts)?,
         None => {
             say!("{TITLE}");
             accounts.iter().for_each(|a| say!("{},,,{}", a.id, a.groups.join(" ")));
@@ -142,7 +149,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
             Some(ReviewAnswer { keep, note }) => {
                 reviewed.push(v1::ReviewedAccount { id, groups, on_behalf_of, keep, note });
             }
-            None => note(&format!("{id} has no answer yet")),
+            None => print_note(&format!("{id} has no answer yet")),
         }
     }
     if let Some(id) = answers.keys().next() {
@@ -158,7 +165,9 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
     }
     match last {
-        Some(reply) => done(settings, &format!("you signed off on {count} accounts"), reply),
+        Some(reply) => {
+            print_submitted(settings, &format!("you signed off on {count} accounts"), reply)
+        }
         None => Err(Failure::usage(
             "the file contains no answers; write keep or disable after each principal",
         )),
@@ -170,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_signs_for_themselves() {
+    fn reviewers_cannot_review_accounts_in_their_own_delegation_chain() {
         let account = |id: &str, behind: &str| v1::Principal {
             id: id.to_owned(),
             on_behalf_of: behind.to_owned(),
@@ -183,7 +192,10 @@ mod tests {
             account("user:dana", ""),
         ];
         let listed = |me: &str| {
-            of_others(&everyone, me).into_iter().map(|account| account.id).collect::<Vec<_>>()
+            reviewable_accounts(&everyone, me)
+                .into_iter()
+                .map(|account| account.id)
+                .collect::<Vec<_>>()
         };
         assert_eq!(listed("user:ada"), ["user:dana"]);
         assert_eq!(listed("agent:two"), ["user:dana"]);
@@ -191,15 +203,17 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_as_people_write_them() {
+    fn answer_parsing_tolerates_headers_blanks_and_commas_in_reasons() {
         let text = "\u{feff}who,answer,why\nuser:dana,keep,\n\nuser:eve, disable, left, in May\nuser:ada,,\n";
-        let read = answers(text).expect("answers");
+        let read = parse_answers(text).expect("answers");
         let said = |keep, note: &str| ReviewAnswer { keep, note: note.to_owned() };
         assert_eq!(read.get("user:eve"), Some(&said(false, "left, in May")));
         assert_eq!((read.get("user:dana"), read.len()), (Some(&said(true, "")), 2));
-        let filled = answers(&format!("{TITLE}\nuser:eve,keep,\"here, still\",dba admins"))
+        let filled = parse_answers(&format!("{TITLE}\nuser:eve,keep,\"here, still\",dba admins"))
             .expect("answers");
         assert_eq!(filled.get("user:eve"), Some(&said(true, "here, still")), "without the groups");
-        assert!(answers("user:dana,maybe").is_err() && answers("a,keep\na,keep").is_err());
+        assert!(
+            parse_answers("user:dana,maybe").is_err() && parse_answers("a,keep\na,keep").is_err()
+        );
     }
 }

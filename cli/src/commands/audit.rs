@@ -11,9 +11,9 @@ use writ_node::peer::PeerRole;
 use super::questions::{self, PreparedQuestion};
 use crate::args::{AuditCommand, LakeAddress};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, grid, note};
+use crate::output::{OutputFormat, print_note, render_grid};
 use crate::pg_client::PgTarget;
-use crate::settings::{ClientSettings, claims};
+use crate::settings::{ClientSettings, decode_claims};
 use crate::{pg_client, token_exchange};
 
 /// The name of the lake's only database.
@@ -44,13 +44,13 @@ pub(crate) async fn run(
     command: AuditCommand,
 ) -> Result<CommandOutcome> {
     match command {
-        AuditCommand::Sql { query, lake } => sql(settings, &query, &lake).await,
+        AuditCommand::Sql { query, lake } => run_sql(settings, &query, &lake).await,
         AuditCommand::Ask { question: None, .. } => {
             questions::list(settings.format);
             Ok(CommandOutcome::Done)
         }
         AuditCommand::Ask { question: Some(name), values, lake } => {
-            question(settings, &name, &values, &lake).await
+            run_question(settings, &name, &values, &lake).await
         }
         AuditCommand::Tail { lake } => tail(settings, &lake).await,
         AuditCommand::Stream(stream) => super::stream::run(settings, &stream).await,
@@ -60,14 +60,14 @@ pub(crate) async fn run(
     }
 }
 
-async fn target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarget> {
+async fn resolve_lake_target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarget> {
     // A URL takes precedence, and carries its own credentials.
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
         return PgTarget::parse(url);
     }
     let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
         Some(given) => given,
-        None if crate::settings::claims(&settings.session().await?)
+        None if crate::settings::decode_claims(&settings.session_token().await?)
             .is_some_and(|it| it.aud.to_string() == "lake") =>
         {
             return Err(Failure::usage(
@@ -113,20 +113,20 @@ pub(super) struct QueryRows {
 
 impl QueryRows {
     /// Converts each row to a JSON object.
-    fn objects(self) -> Vec<Value> {
+    fn into_json_objects(self) -> Vec<Value> {
         let Self { titles, rows } = self;
-        rows.into_iter().map(|row| keyed(&titles, row)).collect()
+        rows.into_iter().map(|row| row_to_json(&titles, row)).collect()
     }
 
     /// Prints the rows as a table. `more` is true if the result was truncated.
-    fn show(self, more: bool) {
+    fn print_table(self, more: bool) {
         let (titles, count) = (self.titles, self.rows.len());
         let cells = self
             .rows
             .into_iter()
             .map(|row| row.into_iter().map(Option::unwrap_or_default).collect());
         let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
-        crate::output::say!("{}", grid(&titles, cells.collect()));
+        crate::output::say!("{}", render_grid(&titles, cells.collect()));
         let rows = if count == 1 { "row" } else { "rows" };
         match more {
             true => crate::output::say!(
@@ -137,9 +137,11 @@ impl QueryRows {
     }
 }
 
-async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
-    let messages =
-        client.simple_query(query).await.map_err(|e| Failure::no(pg_client::format_error(&e)))?;
+async fn run_query(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
+    let messages = client
+        .simple_query(query)
+        .await
+        .map_err(|e| Failure::other(pg_client::format_error(&e)))?;
     let mut titles = Vec::new();
     let mut rows = Vec::new();
     for message in messages {
@@ -162,69 +164,74 @@ pub(super) async fn connect(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    pg_client::connect(&target(settings, lake).await?, PeerRole::Lake).await
+    pg_client::connect(&resolve_lake_target(settings, lake).await?, PeerRole::Lake).await
 }
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
 /// it may read all of them.
-pub(super) async fn scope(client: &tokio_postgres::Client) -> Option<String> {
+pub(super) async fn readable_scope(client: &tokio_postgres::Client) -> Option<String> {
     // Older lakes do not have this function.
-    ask(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
+    run_query(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
 }
 
 /// Connects like [`connect`], and prints a note if the session sees only some records, so that an
 /// empty result is not mistaken for proof.
-pub(super) async fn connect_and_tell(
+pub(super) async fn connect_and_note_scope(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    let target = target(settings, lake).await?;
+    let target = resolve_lake_target(settings, lake).await?;
     let client = pg_client::connect(&target, PeerRole::Lake).await?;
-    let whose = |token: &str| claims(token).map(|claimed| claimed.sub);
+    let whose = |token: &str| decode_claims(token).map(|claimed| claimed.sub);
     if let (Some(given), Some(asks)) =
         (settings.given_token().and_then(whose), whose(&target.password))
         && given != asks
     {
-        note(&format!(
+        print_note(&format!(
             "note: querying as {asks}, whose credentials are in WRIT_LAKE_URL; unset it to query as {given}"
         ));
     }
-    if let Some(scope) = scope(&client).await {
-        note(&format!(
+    if let Some(scope) = readable_scope(&client).await {
+        print_note(&format!(
             "note: you can read only the records {scope}, and not all tables; members of `auditors` can read everything"
         ));
     }
     Ok(client)
 }
 
-async fn sql(settings: &ClientSettings, query: &str, lake: &LakeAddress) -> Result<CommandOutcome> {
-    let rows = ask(&connect_and_tell(settings, lake).await?, query).await?;
+async fn run_sql(
+    settings: &ClientSettings,
+    query: &str,
+    lake: &LakeAddress,
+) -> Result<CommandOutcome> {
+    let rows = run_query(&connect_and_note_scope(settings, lake).await?, query).await?;
     match settings.format {
-        OutputFormat::Json => crate::output::document(&Value::Array(rows.objects())),
-        OutputFormat::Table => rows.show(false),
+        OutputFormat::Json => crate::output::print_json(&Value::Array(rows.into_json_objects())),
+        OutputFormat::Table => rows.print_table(false),
     }
     Ok(CommandOutcome::Done)
 }
 
 /// Answers a predefined question, and prints the SQL that it ran.
-async fn question(
+async fn run_question(
     settings: &ClientSettings,
     name: &str,
     values: &[String],
     lake: &LakeAddress,
 ) -> Result<CommandOutcome> {
-    let PreparedQuestion { question, query, one_more, limit } = questions::find(name, values)?;
-    let mut rows = ask(&connect_and_tell(settings, lake).await?, &one_more).await?;
+    let PreparedQuestion { question, query, query_with_extra_row: one_more, limit } =
+        questions::prepare_question(name, values)?;
+    let mut rows = run_query(&connect_and_note_scope(settings, lake).await?, &one_more).await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     match settings.format {
-        OutputFormat::Json => crate::output::document(
-            &json!({ "question": question.title, "sql": query, "rows": rows.objects(), "more": more }),
+        OutputFormat::Json => crate::output::print_json(
+            &json!({ "question": question.title, "sql": query, "rows": rows.into_json_objects(), "more": more }),
         ),
         OutputFormat::Table => {
             crate::output::say!("{}\n", question.title);
-            let hint = rows.rows.is_empty().then(|| questions::of_no_rows(values)).flatten();
-            rows.show(more);
+            let hint = rows.rows.is_empty().then(|| questions::empty_result_hint(values)).flatten();
+            rows.print_table(more);
             if let Some(hint) = hint {
                 crate::output::say!("{hint}");
             }
@@ -234,7 +241,7 @@ async fn question(
     Ok(CommandOutcome::Done)
 }
 
-fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
+fn row_to_json(titles: &[String], row: Vec<Option<String>>) -> Value {
     titles
         .iter()
         .cloned()
@@ -250,16 +257,16 @@ pub(super) struct LakePosition {
     pub(super) index: i64,
     /// A time by which the lake held all rows up to `index`, on the lake's clock, in microseconds
     /// since the Unix epoch. `None` if unknown.
-    pub(super) by_us: Option<i64>,
+    pub(super) ingested_by_us: Option<i64>,
 }
 
 /// A cursor that yields each row once, in ingestion order. Records that arrive late are not missed.
 pub(super) struct LakeCursor {
     /// A query whose first column is `lake_index`.
-    rows: String,
+    query: String,
     pub(super) last: LakePosition,
     /// True if the last poll reached the end.
-    has_all: bool,
+    is_caught_up: bool,
 }
 
 impl LakeCursor {
@@ -270,37 +277,45 @@ impl LakeCursor {
         after: LakePosition,
         client: &tokio_postgres::Client,
     ) -> Result<Self> {
-        let mut index = after.index.min(newest(client).await?.unwrap_or(BEFORE_ALL));
-        let by_us = number(client, NOW_US).await?;
-        if let Some(then) = after.by_us {
+        let mut index = after.index.min(newest_lake_index(client).await?.unwrap_or(BEFORE_ALL));
+        let by_us = query_number(client, NOW_US).await?;
+        if let Some(then) = after.ingested_by_us {
             let later = format!(
                 "SELECT min(lake_index) FROM records WHERE lake_index <= {index} AND received_at > to_timestamp(0) + interval '{then} microseconds'"
             );
-            if let Some(first) = number(client, &later).await? {
-                note(&format!(
+            if let Some(first) = query_number(client, &later).await? {
+                print_note(&format!(
                     "the lake's records from {first} on have changed, so it was restored from a copy; resuming from there"
                 ));
                 index = first - 1;
             }
         }
-        Ok(Self { rows, last: LakePosition { index, by_us }, has_all: false })
+        Ok(Self {
+            query: rows,
+            last: LakePosition { index, ingested_by_us: by_us },
+            is_caught_up: false,
+        })
     }
 
     /// Waits for the next rows.
-    pub(super) async fn next(&mut self, client: &tokio_postgres::Client) -> Result<Vec<Value>> {
+    pub(super) async fn next_rows(
+        &mut self,
+        client: &tokio_postgres::Client,
+    ) -> Result<Vec<Value>> {
         loop {
-            if self.has_all {
+            if self.is_caught_up {
                 tokio::time::sleep(TAIL_EVERY).await;
             }
-            let (rows, last) = (&self.rows, self.last.index);
+            let (rows, last) = (&self.query, self.last.index);
             let newer = format!(
                 "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
             );
-            let found = ask(client, &newer).await?;
-            self.has_all = found.rows.len() < TAIL_ROWS_MAX;
+            let found = run_query(client, &newer).await?;
+            self.is_caught_up = found.rows.len() < TAIL_ROWS_MAX;
             if let Some(index) = found.rows.last().and_then(|row| first_number(row)) {
-                self.last = LakePosition { index, by_us: number(client, NOW_US).await? };
-                return Ok(found.objects());
+                self.last =
+                    LakePosition { index, ingested_by_us: query_number(client, NOW_US).await? };
+                return Ok(found.into_json_objects());
             }
         }
     }
@@ -308,21 +323,21 @@ impl LakeCursor {
 
 /// Prints statements as they are recorded.
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
-    let client = connect_and_tell(settings, lake).await?;
-    let mut place = LakePosition { index: i64::MAX, by_us: None };
+    let client = connect_and_note_scope(settings, lake).await?;
+    let mut place = LakePosition { index: i64::MAX, ingested_by_us: None };
     let (mut first, mut pauses) = (Some(client), ReconnectBackoff::default());
     loop {
         let before = place.index;
         let follow = async {
             let client = match first.take() {
                 Some(client) => client,
-                None => connect_and_tell(settings, lake).await?,
+                None => connect_and_note_scope(settings, lake).await?,
             };
             let mut cursor = LakeCursor::new(TAILED.to_owned(), place, &client).await?;
             loop {
                 place = cursor.last;
                 cursor
-                    .next(&client)
+                    .next_rows(&client)
                     .await?
                     .iter()
                     .for_each(|row| print_statement(settings.format, row));
@@ -351,8 +366,8 @@ impl Default for ReconnectBackoff {
 impl ReconnectBackoff {
     /// Prints the failure and sleeps. The delay grows with each attempt that made no progress.
     pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
-        let pause = self.next(got_further, Instant::now());
-        note(&format!(
+        let pause = self.next_delay(got_further, Instant::now());
+        print_note(&format!(
             "{failure}; no records are lost, retrying in {:.0} s",
             pause.as_secs_f64().ceil()
         ));
@@ -360,7 +375,7 @@ impl ReconnectBackoff {
     }
 
     /// Returns the next delay. An attempt that lasted `PAUSE_MAX` resets it, even without new rows.
-    fn next(&mut self, got_further: bool, now: Instant) -> Duration {
+    fn next_delay(&mut self, got_further: bool, now: Instant) -> Duration {
         if got_further || now >= self.attempt_started + PAUSE_MAX {
             self.backoff.reset();
         }
@@ -371,9 +386,9 @@ impl ReconnectBackoff {
 }
 
 /// Returns the `lake_index` of the newest record that the session can see, if there is one.
-pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64>> {
+pub(super) async fn newest_lake_index(client: &tokio_postgres::Client) -> Result<Option<i64>> {
     for query in NEWEST {
-        if let Some(place) = number(client, query).await? {
+        if let Some(place) = query_number(client, query).await? {
             return Ok(Some(place));
         }
     }
@@ -381,8 +396,8 @@ pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64
 }
 
 /// Runs a query that returns a single number or NULL.
-async fn number(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
-    Ok(ask(client, query).await?.rows.first().and_then(|row| first_number(row)))
+async fn query_number(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
+    Ok(run_query(client, query).await?.rows.first().and_then(|row| first_number(row)))
 }
 
 fn first_number(row: &[Option<String>]) -> Option<i64> {
@@ -391,10 +406,10 @@ fn first_number(row: &[Option<String>]) -> Option<i64> {
 
 fn print_statement(format: OutputFormat, row: &Value) {
     if format == OutputFormat::Json {
-        crate::output::document_line(row);
+        crate::output::print_json_line(row);
         return;
     }
-    let word = |key: &str| crate::output::word(row.get(key));
+    let word = |key: &str| crate::output::format_inline(row.get(key));
     let shown = format!(
         "{}  {:<16} {:<10} {:<5} {:<9}  {}",
         word("time"),
@@ -404,7 +419,7 @@ fn print_statement(format: OutputFormat, row: &Value) {
         word("effect"),
         word("statement_text")
     );
-    crate::output::line(&crate::output::cut(&shown));
+    crate::output::print_line(&crate::output::truncate_to_terminal(&shown));
 }
 
 #[cfg(test)]
@@ -412,12 +427,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_only_while_attempts_fail_at_once() {
+    fn reconnect_backoff_resets_after_progress_or_a_long_attempt() {
         let (mut pauses, begin) = (ReconnectBackoff::default(), Instant::now());
         let attempts =
             [(0, false), (1, false), (3, false), (3_600, false), (3_601, false), (3_603, true)];
         let next = |(second, got_further)| {
-            let pause = pauses.next(got_further, begin + Duration::from_secs(second));
+            let pause = pauses.next_delay(got_further, begin + Duration::from_secs(second));
             // Jitter shortens a delay by up to half. Round it up to its limit.
             (pause.as_secs() + 1).next_power_of_two()
         };

@@ -6,12 +6,15 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use crate::args::{LoginArgs, TokenCommand};
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::login_key::LoginKey;
-use crate::output::{OutputFormat, distance, moment, note, now_micros, object, rows, sentence};
-use crate::settings::{ClientSettings, SavedLogin, stored_path};
+use crate::output::{
+    OutputFormat, format_relative, format_time, now_micros, print_note, print_object, print_result,
+    print_rows,
+};
+use crate::settings::{ClientSettings, SavedLogin, saved_login_path};
 use crate::setup::token::ClusterToken;
 use crate::{client, federated_login, login_key};
 
@@ -22,7 +25,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         return logout(settings).await;
     }
     let invitation = match login.invitation.as_deref() {
-        Some("") => Some(paste("invitation")?),
+        Some("") => Some(read_secret_from_stdin("invitation")?),
         given => given.map(str::to_owned),
     };
     let settings = &match invitation.as_deref().filter(|text| text.contains('.')) {
@@ -30,50 +33,53 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         None => settings.clone(),
     };
     let ca = settings.ca()?;
-    let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
+    let ca = std::path::absolute(ca).map_err(|error| file_error(ca, error))?;
     let control_plane = settings.control_plane()?.to_owned();
     let place =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
-    let is_default = !federated_login::is_requested(login);
+    let is_default = !federated_login::has_sso_option(login);
     let (stored, name, ends) = if let Some(invitation) = invitation {
-        let key = LoginKey::fresh()?;
-        let reply = login_key::redeem(settings, &invitation, &key).await?;
-        by_key(place, key.text(), reply)
+        let key = LoginKey::generate()?;
+        let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
+        login_from_key(place, key.to_hex(), reply)
     } else if is_default && let Some(token) = settings.given_token() {
-        by_token(settings, place, token.to_owned()).await?
-    } else if is_default && let Some((principal, key)) = settings.login() {
-        match login_key::log_in(settings, principal, &LoginKey::read(key)?).await {
-            Ok(reply) => by_key(place, key.to_owned(), reply),
+        login_from_token(settings, place, token.to_owned()).await?
+    } else if is_default && let Some((principal, key)) = settings.principal_and_key() {
+        match login_key::log_in(settings, principal, &LoginKey::from_hex(key)?).await {
+            Ok(reply) => login_from_key(place, key.to_owned(), reply),
             // The user may have been moved to single sign-on.
-            Err(refused) => {
-                by_provider(place, federated_login::log_in(settings, login).await?.ok_or(refused)?)
-            }
+            Err(refused) => login_from_provider(
+                place,
+                federated_login::log_in(settings, login).await?.ok_or(refused)?,
+            ),
         }
     } else if let Some(reply) = federated_login::log_in(settings, login).await? {
-        by_provider(place, reply)
+        login_from_provider(place, reply)
     } else {
-        note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
-        by_token(settings, place, paste("token")?).await?
+        print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
+        login_from_token(settings, place, read_secret_from_stdin("token")?).await?
     };
     let _lock = federated_login::lock_saved_login().await?;
     if let Some(path) = SavedLogin::back_up_key_replaced_by(&stored)? {
         let path = path.display();
-        note(&format!("Your previous login and its key are in {path} until you log out."));
+        print_note(&format!("Your previous login and its key are in {path} until you log out."));
     }
-    stored.keep()?;
+    stored.save()?;
     // This connection saves the addresses of all nodes.
-    let _ = client::anonymous(&ClientSettings::of_login(stored.clone())).await;
+    let _ = client::connect_anonymous(&ClientSettings::from_login(stored.clone())).await;
     match stored.refresh_token {
         Some(_) => crate::output::say!("You are {name}."),
         None if stored.key.is_some() => crate::output::say!(
             "You are {name}. This machine stays logged in for 90 days from its invitation."
         ),
-        None => crate::output::say!("You are {name}. The token is valid until {}.", moment(ends)),
+        None => {
+            crate::output::say!("You are {name}. The token is valid until {}.", format_time(ends))
+        }
     }
     Ok(CommandOutcome::Done)
 }
 
-async fn by_token(
+async fn login_from_token(
     settings: &ClientSettings,
     place: SavedLogin,
     token: String,
@@ -84,10 +90,13 @@ async fn by_token(
     Ok((SavedLogin { token: Some(token), ..place }, name, me.token_expires_at_micros))
 }
 
-fn by_provider(place: SavedLogin, reply: v1::FederatedLoginReply) -> (SavedLogin, String, i64) {
+fn login_from_provider(
+    place: SavedLogin,
+    reply: v1::FederatedLoginReply,
+) -> (SavedLogin, String, i64) {
     let v1::FederatedLoginReply { principal, token, expires_at_micros, refresh_token, .. } = reply;
     if refresh_token.is_empty() {
-        note(
+        print_note(
             "The identity provider issued no refresh token, so this login cannot be renewed. An administrator can enable refresh tokens there.",
         );
     }
@@ -100,7 +109,11 @@ fn by_provider(place: SavedLogin, reply: v1::FederatedLoginReply) -> (SavedLogin
     (stored, principal, expires_at_micros)
 }
 
-fn by_key(place: SavedLogin, key: String, reply: v1::LogInReply) -> (SavedLogin, String, i64) {
+fn login_from_key(
+    place: SavedLogin,
+    key: String,
+    reply: v1::LogInReply,
+) -> (SavedLogin, String, i64) {
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let name = principal.clone();
     let stored =
@@ -116,12 +129,13 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
     if let (Some(control_plane), Some(ca), Some(refresh_token)) = (control_plane, ca, refresh_token)
     {
         // The refresh token goes only to the control plane that issued it.
-        let issuer = ClientSettings::of(control_plane, ca, String::new());
+        let issuer = ClientSettings::from_parts(control_plane, ca, String::new());
         let revoke = async {
             let request = v1::RefreshLoginRequest { refresh_token };
-            Ok::<_, Failure>(client::anonymous(&issuer).await?.log_out(request).await?)
+            Ok::<_, Failure>(client::connect_anonymous(&issuer).await?.log_out(request).await?)
         };
-        let failed = |error: &Failure| note(&format!("Your login could not be revoked: {error}"));
+        let failed =
+            |error: &Failure| print_note(&format!("Your login could not be revoked: {error}"));
         is_revoked = revoke.await.inspect_err(failed).is_ok();
     }
     delete_saved_logins()?;
@@ -129,23 +143,25 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
         true => "You are logged out, and the sessions of this login have ended.",
         false => "You are logged out on this machine.",
     };
-    sentence(settings.format, text, &json!({ "revoked": is_revoked }));
+    print_result(settings.format, text, &json!({ "revoked": is_revoked }));
     Ok(CommandOutcome::Done)
 }
 
 fn delete_saved_logins() -> Result<()> {
-    let current = stored_path()
+    let current = saved_login_path()
         .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
     [current.with_file_name(crate::settings::PREVIOUS_LOGIN), current].iter().try_for_each(|path| {
         match std::fs::remove_file(path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file(path, error)),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(file_error(path, error))
+            }
             _ => Ok(()),
         }
     })
 }
 
 /// Reads a secret from standard input.
-pub(crate) fn paste(what: &str) -> Result<String> {
+pub(crate) fn read_secret_from_stdin(what: &str) -> Result<String> {
     if std::io::stdin().is_terminal() {
         eprint!("Paste your {what}: ");
     }
@@ -158,7 +174,7 @@ pub(crate) fn paste(what: &str) -> Result<String> {
 }
 
 /// Creates a one-time link to the console, and opens or prints it.
-pub(crate) async fn console(settings: &ClientSettings, print: bool) -> Result<CommandOutcome> {
+pub(crate) async fn open_console(settings: &ClientSettings, print: bool) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let v1::ConsoleLink { url, expires_at_micros } =
         admin.create_console_link(v1::Empty {}).await?.into_inner();
@@ -171,10 +187,10 @@ pub(crate) async fn console(settings: &ClientSettings, print: bool) -> Result<Co
             )
         }
     };
-    sentence(
+    print_result(
         settings.format,
         &text,
-        &json!({ "url": url, "expires_at": moment(expires_at_micros) }),
+        &json!({ "url": url, "expires_at": format_time(expires_at_micros) }),
     );
     Ok(CommandOutcome::Done)
 }
@@ -192,11 +208,11 @@ pub(crate) async fn whoami(
         "display_name": principal.display_name,
         "groups": principal.shown_groups(now_micros()),
         "on_behalf_of": me.on_behalf_of,
-        "token_expires_at": moment(ends),
+        "token_expires_at": format_time(ends),
     });
     if settings.format == OutputFormat::Table {
         value["token_expires_at"] =
-            json!(format!("{} ({})", moment(ends), distance(ends, now_micros())));
+            json!(format!("{} ({})", format_time(ends), format_relative(ends, now_micros())));
     }
     let mut fields = vec![
         ("You are", "principal"),
@@ -206,11 +222,11 @@ pub(crate) async fn whoami(
         ("Token expires", "token_expires_at"),
     ];
     if let Some(database) = database {
-        let (role, barrier) = super::harden::session_barrier(settings, &database).await?;
+        let (role, barrier) = super::harden::session_protection(settings, &database).await?;
         (value["database_role"], value["barrier"]) = (json!(role), json!(barrier));
         fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
     }
-    object(settings.format, &fields, &value);
+    print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
 
@@ -220,12 +236,12 @@ pub(crate) async fn connect_to_edge(
     edge: &str,
     database: &str,
 ) -> Result<tokio_postgres::Client> {
-    let (host, port) = edge_address(edge)?;
+    let (host, port) = split_edge_address(edge)?;
     let password = crate::token_exchange::for_database(settings, database).await?;
     let target = crate::pg_client::PgTarget {
         host: host.to_owned(),
         port,
-        user: name(&password.principal).to_owned(),
+        user: name_without_kind(&password.principal).to_owned(),
         password: password.token.clone(),
         dbname: password.database,
         ca: Some(settings.ca()?.into()),
@@ -234,7 +250,7 @@ pub(crate) async fn connect_to_edge(
 }
 
 /// Splits an edge's address into host and port.
-pub(super) fn edge_address(edge: &str) -> Result<(&str, u16)> {
+pub(super) fn split_edge_address(edge: &str) -> Result<(&str, u16)> {
     let parts = edge.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     parts.ok_or_else(|| {
         Failure::usage("invalid edge address; use HOST:PORT, such as edge.example.org:5432")
@@ -242,12 +258,12 @@ pub(super) fn edge_address(edge: &str) -> Result<(&str, u16)> {
 }
 
 /// Returns a principal's name without its kind, which is the user name that goes with its token.
-pub(super) fn name(principal: &str) -> &str {
+pub(super) fn name_without_kind(principal: &str) -> &str {
     principal.split_once(':').map_or(principal, |(_, name)| name)
 }
 
 /// Runs a `writ token` subcommand.
-pub(crate) async fn token(
+pub(crate) async fn run_token_command(
     settings: &ClientSettings,
     command: TokenCommand,
 ) -> Result<CommandOutcome> {
@@ -258,19 +274,19 @@ pub(crate) async fn token(
                 valid_ms: valid.unwrap_or(0),
                 audience: audience.as_ref().map(ToString::to_string).unwrap_or_default(),
             };
-            issue(settings, request).await
+            issue_token(settings, request).await
         }
         TokenCommand::Print => {
-            let token = settings.session().await?;
-            sentence(settings.format, &token, &json!({ "token": token }));
+            let token = settings.session_token().await?;
+            print_result(settings.format, &token, &json!({ "token": token }));
             Ok(CommandOutcome::Done)
         }
-        TokenCommand::List => list(settings).await,
-        TokenCommand::Revoke { id, all } => revoke(settings, id, all).await,
+        TokenCommand::List => list_tokens(settings).await,
+        TokenCommand::Revoke { id, all } => revoke_tokens(settings, id, all).await,
     }
 }
 
-async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
+async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_tokens(v1::Empty {}).await?.into_inner();
     let row = |token: v1::IssuedToken| {
         let v1::IssuedToken {
@@ -283,7 +299,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         } = token;
         json!({
             "id": id, "principal": principal, "audience": audience, "by": by,
-            "given_at": moment(given_at_micros), "expires_at": moment(expires_at_micros),
+            "given_at": format_time(given_at_micros), "expires_at": format_time(expires_at_micros),
         })
     };
     let list: Vec<Value> = reply.tokens.into_iter().map(row).collect();
@@ -294,11 +310,16 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("GIVEN BY", "by"),
         ("ENDS", "expires_at"),
     ];
-    rows(settings.format, &columns, &list, "no valid tokens; issue one with `writ token issue`");
+    print_rows(
+        settings.format,
+        &columns,
+        &list,
+        "no valid tokens; issue one with `writ token issue`",
+    );
     Ok(CommandOutcome::Done)
 }
 
-async fn revoke(settings: &ClientSettings, id: String, all: bool) -> Result<CommandOutcome> {
+async fn revoke_tokens(settings: &ClientSettings, id: String, all: bool) -> Result<CommandOutcome> {
     let (what, command) = match all {
         true => (
             format!("all tokens of {id} are revoked, and their sessions ended"),
@@ -310,20 +331,20 @@ async fn revoke(settings: &ClientSettings, id: String, all: bool) -> Result<Comm
         ),
     };
     let mut admin = client::connect(settings).await?;
-    done(settings, &what, client::submit(&mut admin, command).await?)
+    print_submitted(settings, &what, client::submit(&mut admin, command).await?)
 }
 
 /// Issues a token and prints it alone on its line, so that it can be captured.
-async fn issue(
+async fn issue_token(
     settings: &ClientSettings,
     request: v1::IssueTokenRequest,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let reply = client::secret_once_approved(&mut admin, async |admin| {
+    let reply = client::fetch_approved_secret(&mut admin, async |admin| {
         admin.issue_token(request.clone()).await
     })
     .await?;
-    let value = json!({ "token": reply.token, "expires_at": moment(reply.expires_at_micros) });
-    sentence(settings.format, &reply.token, &value);
+    let value = json!({ "token": reply.token, "expires_at": format_time(reply.expires_at_micros) });
+    print_result(settings.format, &reply.token, &value);
     Ok(CommandOutcome::Done)
 }

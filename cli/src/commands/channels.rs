@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
-use super::auth::paste;
+use super::auth::read_secret_from_stdin;
 use crate::args::{AddChannel, ChannelsCommand};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{ago, note, now_micros, sentence, whole_rows};
+use crate::output::{format_ago, now_micros, print_note, print_result, print_rows_wrapped};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ channels` subcommand.
@@ -24,20 +24,20 @@ pub(crate) async fn run(
         ChannelsCommand::Add(channel) => add(settings, &mut admin, *channel).await?,
         ChannelsCommand::Secret { name } => {
             let secret = signing_secret(&mut admin, &name).await?;
-            sentence(settings.format, &secret, &json!({ "name": name, "secret": secret }));
+            print_result(settings.format, &secret, &json!({ "name": name, "secret": secret }));
         }
         ChannelsCommand::Test { name } => {
             admin.test_channel(v1::ChannelRequest { name: name.clone() }).await?;
             let text = format!("The target of {name} accepted the test message.");
-            sentence(settings.format, &text, &json!({ "name": name, "delivered": true }));
+            print_result(settings.format, &text, &json!({ "name": name, "delivered": true }));
         }
         ChannelsCommand::Remove { name } => {
             let request = v1::ChannelRequest { name: name.clone() };
-            client::once_approved(&mut admin, false, async |admin| {
+            client::submit_with_approval(&mut admin, false, async |admin| {
                 admin.remove_channel(request.clone()).await
             })
             .await?;
-            sentence(
+            print_result(
                 settings.format,
                 &format!("Channel {name} is removed."),
                 &json!({ "name": name }),
@@ -48,7 +48,7 @@ pub(crate) async fn run(
 }
 
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
-    let url = |text: String| if text == "-" { paste("URL") } else { Ok(text) };
+    let url = |text: String| if text == "-" { read_secret_from_stdin("URL") } else { Ok(text) };
     let is_webhook = args.webhook.is_some();
     let target = match (args.webhook, args.slack) {
         (Some(text), _) => {
@@ -73,12 +73,12 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         replace: args.replace,
     };
     if let Err(status) = admin.add_channel(request).await {
-        if is_webhook && client::awaited_request(&status).is_some() {
-            note(&format!(
+        if is_webhook && client::pending_request_id(&status).is_some() {
+            print_note(&format!(
                 "After the approval, `writ channels secret {name}` shows you the signing secret."
             ));
         }
-        client::approved(admin, false, status).await?;
+        client::wait_for_approval(admin, false, status).await?;
     }
     let secret = if is_webhook { Some(signing_secret(admin, &name).await?) } else { None };
     let shown = secret
@@ -86,7 +86,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         .map(|it| format!("\nGive this signing secret to the receiver:\n\n    {it}\n"))
         .unwrap_or_default();
     let text = format!("Channel {name} is saved.{shown}\nTo try it: writ channels test {name}");
-    sentence(settings.format, &text, &json!({ "name": name, "secret": secret }));
+    print_result(settings.format, &text, &json!({ "name": name, "secret": secret }));
     Ok(())
 }
 
@@ -105,12 +105,17 @@ async fn list(settings: &ClientSettings, admin: &mut AdminClient) -> Result<()> 
         ("RECEIVES", "receives"),
         ("STATE", "state"),
     ];
-    let rows: Vec<Value> = channels.into_iter().map(row).collect();
-    whole_rows(settings.format, &columns, &rows, "no channels; add one with `writ channels add`");
+    let rows: Vec<Value> = channels.into_iter().map(channel_row).collect();
+    print_rows_wrapped(
+        settings.format,
+        &columns,
+        &rows,
+        "no channels; add one with `writ channels add`",
+    );
     Ok(())
 }
 
-fn row(channel: v1::ChannelStatus) -> Value {
+fn channel_row(channel: v1::ChannelStatus) -> Value {
     let v1::ChannelStatus { name, kind, destination, filter, problem, waiting_since_micros } =
         channel;
     let filter = filter.unwrap_or_default();
@@ -118,7 +123,7 @@ fn row(channel: v1::ChannelStatus) -> Value {
         "" => "ok".to_owned(),
         problem => format!(
             "failing: {problem} (oldest message {})",
-            ago(waiting_since_micros, now_micros())
+            format_ago(waiting_since_micros, now_micros())
         ),
     };
     json!({

@@ -10,7 +10,7 @@ use crate::args::ClusterCommand;
 use crate::client;
 use crate::commands::{identities, key_rotation};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, moment, object, rows};
+use crate::output::{OutputFormat, format_time, print_object, print_rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::ClientSettings;
 use crate::setup;
@@ -21,7 +21,7 @@ pub(crate) async fn run(
     command: ClusterCommand,
 ) -> Result<CommandOutcome> {
     match command {
-        ClusterCommand::Status => status(settings).await,
+        ClusterCommand::Status => print_status(settings).await,
         ClusterCommand::Invite { config } => {
             members::invite(settings, &planes::load_or_standard(config.as_deref())?).await
         }
@@ -29,38 +29,45 @@ pub(crate) async fn run(
             members::join(settings, &planes::load_or_standard(config.as_deref())?).await
         }
         ClusterCommand::Promote { node: id } => {
-            client::cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "is now a voter")
+            client::connect_cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
+            print_node_result(settings, id, "is now a voter")
         }
         ClusterCommand::Transfer { node: id } => {
-            client::cluster(settings).await?.lead_by_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "is now the leader")
+            client::connect_cluster(settings).await?.lead_by_node(v1::NodeRequest { id }).await?;
+            print_node_result(settings, id, "is now the leader")
         }
         ClusterCommand::Remove { node: id } => {
-            client::cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
+            client::connect_cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
             let said = "is removed; its ID will not be reused. Its disk still holds the cluster's keys: unless you have erased that disk and all its snapshots, run `writ cluster rotate-keys` now";
-            done(settings, id, said)
+            print_node_result(settings, id, said)
         }
-        ClusterCommand::RotateKeys { finish: true, .. } => key_rotation::finish(settings).await,
+        ClusterCommand::RotateKeys { finish: true, .. } => {
+            key_rotation::end_overlap(settings).await
+        }
         ClusterCommand::RotateKeys { overlap, force, .. } => {
             key_rotation::rotate(settings, overlap, force).await
         }
-        ClusterCommand::Finalize => finalize(settings).await,
+        ClusterCommand::Finalize => finalize_upgrade(settings).await,
         ClusterCommand::TwoAdministrators { state: None, open_groups, step_up } => {
             let open_groups = open_groups.map(|names| v1::GroupList { names });
-            rule_options(settings, v1::RuleOptions { open_groups, step_up }).await
+            set_rule_options(settings, v1::RuleOptions { open_groups, step_up }).await
         }
         ClusterCommand::TwoAdministrators { state: Some(state), .. } => {
-            set_rule(settings.format, settings, state == "on").await
+            set_two_admin_rule(settings.format, settings, state == "on").await
         }
         ClusterCommand::Recover { config, single_administrator: true, .. } => {
-            set_rule(settings.format, &members::for_recovery(config.as_deref())?, false).await
+            set_two_admin_rule(
+                settings.format,
+                &members::recovery_settings(config.as_deref())?,
+                false,
+            )
+            .await
         }
         ClusterCommand::Recover { config, id, .. } => {
-            recover(settings, config.as_deref(), id).await
+            invite_for_recovery(settings, config.as_deref(), id).await
         }
         ClusterCommand::Backup { file, config, new_recovery_key } => {
-            backups::make(
+            backups::create(
                 settings,
                 &planes::load_or_standard(config.as_deref())?,
                 &file,
@@ -77,20 +84,24 @@ pub(crate) async fn run(
             )
             .await
         }
-        ClusterCommand::DeclareRestore { config } => backups::declare(settings, config.as_deref()),
-        ClusterCommand::Events { from, follow } => events(settings, from, follow).await,
+        ClusterCommand::DeclareRestore { config } => {
+            backups::declare_restored(settings, config.as_deref())
+        }
+        ClusterCommand::Events { from, follow } => print_events(settings, from, follow).await,
     }
 }
 
-async fn finalize(settings: &ClientSettings) -> Result<CommandOutcome> {
-    match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
+async fn finalize_upgrade(settings: &ClientSettings) -> Result<CommandOutcome> {
+    match client::connect_cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
         Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(Failure::no("the leader runs an older version; upgrade all nodes first"));
+            return Err(Failure::other(
+                "the leader runs an older version; upgrade all nodes first",
+            ));
         }
         finalized => drop(finalized?),
     }
     let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
-    crate::output::sentence(settings.format, said, &json!({ "final": true }));
+    crate::output::print_result(settings.format, said, &json!({ "final": true }));
     Ok(CommandOutcome::Done)
 }
 
@@ -109,7 +120,7 @@ pub(crate) fn options_json(options: &v1::RuleOptions) -> serde_json::Value {
 }
 
 /// Sets the options that `changed` has, and shows the rule.
-async fn rule_options(
+async fn set_rule_options(
     settings: &ClientSettings,
     changed: v1::RuleOptions,
 ) -> Result<CommandOutcome> {
@@ -125,11 +136,11 @@ async fn rule_options(
         ("Open groups", "open_groups"),
         ("Step-up", "step_up"),
     ];
-    crate::output::object(settings.format, &fields, &value);
+    crate::output::print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
 
-async fn set_rule(
+async fn set_two_admin_rule(
     format: OutputFormat,
     caller: &ClientSettings,
     enabled: bool,
@@ -138,11 +149,11 @@ async fn set_rule(
         client::connect(caller).await?,
         v1::SetAdministratorRuleRequest { enabled: Some(enabled) },
     );
-    client::once_approved(&mut admin, false, async |admin| {
+    client::submit_with_approval(&mut admin, false, async |admin| {
         admin.set_administrator_rule(request).await
     })
     .await?;
-    crate::output::sentence(
+    crate::output::print_result(
         format,
         describe_rule(enabled),
         &json!({ "two_administrators": enabled }),
@@ -151,15 +162,15 @@ async fn set_rule(
 }
 
 #[allow(clippy::unnecessary_wraps)] // as all commands answer
-fn done(settings: &ClientSettings, node: u64, what: &str) -> Result<CommandOutcome> {
+fn print_node_result(settings: &ClientSettings, node: u64, what: &str) -> Result<CommandOutcome> {
     let value = json!({ "node": node });
-    crate::output::sentence(settings.format, &format!("node {node} {what}"), &value);
+    crate::output::print_result(settings.format, &format!("node {node} {what}"), &value);
     Ok(CommandOutcome::Done)
 }
 
 /// Invites a user on the strength of access to the control plane's keys. Anyone who can read the
 /// keys could sign anything anyway; this way, the recovery is recorded in the event log.
-async fn recover(
+async fn invite_for_recovery(
     settings: &ClientSettings,
     config: Option<&Path>,
     id: Option<String>,
@@ -171,11 +182,11 @@ async fn recover(
             config.bootstrap.first_admin.as_deref().unwrap_or("admin").to_lowercase()
         )
     });
-    let machine = planes::on_its_machine(&config, id)?;
+    let machine = planes::machine_proof_settings(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
     // `--control-plane` adds a URL to the invitation, for a user who cannot reach the nodes' own names.
-    identities::invited(
+    identities::print_invitation(
         settings.format,
         if settings.control_plane().is_ok() { settings } else { &machine },
         reply,
@@ -183,7 +194,7 @@ async fn recover(
     Ok(CommandOutcome::Done)
 }
 
-fn member(member: &v1::Member, is_led: bool) -> Value {
+fn member_row(member: &v1::Member, is_led: bool) -> Value {
     let v1::Member {
         id,
         address,
@@ -212,7 +223,7 @@ fn member(member: &v1::Member, is_led: bool) -> Value {
 }
 
 /// Describes the state of a rolling upgrade. Returns an empty string if none is in progress.
-fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
+fn describe_upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     let newer = status.members.iter().filter(|member| member.level > status.level).count();
     match newer {
         _ if newer == 0 || status.members.len() == 1 => "",
@@ -223,15 +234,15 @@ fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     }
 }
 
-async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
+async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.cluster_status(v1::Empty {}).await?.into_inner();
     let is_led = reply.leader != 0;
     let needed = reply.members.iter().filter(|member| member.voter).count() / 2 + 1;
     let unled = format!(
         "no changes are possible until a quorum of {needed} voters is connected; start the missing nodes"
     );
-    let upgrade = if is_led { upgrade(&reply) } else { "" };
-    let members: Vec<Value> = reply.members.iter().map(|m| member(m, is_led)).collect();
+    let upgrade = if is_led { describe_upgrade(&reply) } else { "" };
+    let members: Vec<Value> = reply.members.iter().map(|m| member_row(m, is_led)).collect();
     let value = json!({
         "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
         "last_applied": reply.last_applied, "last_event": reply.last_event,
@@ -240,7 +251,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "level": reply.level, "upgrade": upgrade, "address": setup::token::cluster_address(settings, reply.cluster.clone()),
         "two_administrators": reply.two_administrators, "rule_summary": describe_rule(reply.two_administrators),
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
-        "keys_summary": reply.keys.as_ref().map(key_rotation::summary).unwrap_or_default(),
+        "keys_summary": reply.keys.as_ref().map(key_rotation::describe_keys).unwrap_or_default(),
     });
     let fields = [
         ("Node", "node"),
@@ -262,10 +273,10 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
     // Omit problem fields that are empty.
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
     let fields: Vec<_> = fields.iter().filter(shown).copied().collect();
-    object(settings.format, &fields, &value);
+    print_object(settings.format, &fields, &value);
     if settings.format == OutputFormat::Table {
         crate::output::say!("");
-        rows(
+        print_rows(
             settings.format,
             &[
                 ("MEMBER", "id"),
@@ -284,15 +295,19 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
 }
 
 /// Prints one event per line, also with `--json`, so that the output can be followed and piped.
-async fn events(settings: &ClientSettings, from: u64, follow: bool) -> Result<CommandOutcome> {
+async fn print_events(
+    settings: &ClientSettings,
+    from: u64,
+    follow: bool,
+) -> Result<CommandOutcome> {
     let request = v1::ListEventsRequest { from, follow };
     let mut events = client::connect(settings).await?.list_events(request).await?.into_inner();
     while let Some(event) = events.next().await {
-        let event = row(event?);
+        let event = event_row(event?);
         match settings.format {
-            OutputFormat::Json => crate::output::document_line(&event),
+            OutputFormat::Json => crate::output::print_json_line(&event),
             OutputFormat::Table => {
-                let word = |key: &str| crate::output::word(event.get(key));
+                let word = |key: &str| crate::output::format_inline(event.get(key));
                 crate::output::say!(
                     "{:>6}  {}  {:<20} {:<24} {}",
                     word("seq"),
@@ -307,11 +322,11 @@ async fn events(settings: &ClientSettings, from: u64, follow: bool) -> Result<Co
     Ok(CommandOutcome::Done)
 }
 
-fn row(event: v1::Event) -> Value {
+fn event_row(event: v1::Event) -> Value {
     let v1::Event { seq, at_micros, actor, kind, payload_json, previous_hash, hash, epoch: _ } =
         event;
     json!({
-        "seq": seq, "at": moment(at_micros), "at_micros": at_micros, "actor": actor, "kind": kind,
+        "seq": seq, "at": format_time(at_micros), "at_micros": at_micros, "actor": actor, "kind": kind,
         "payload": serde_json::from_str::<Value>(&payload_json).unwrap_or(Value::String(payload_json)),
         "previous_hash": hex::encode(previous_hash), "hash": hex::encode(hash),
     })

@@ -12,7 +12,7 @@ use writ_proto::v1::command::Command;
 use crate::args::{AddDatabase, DatabasesCommand, LimitedLogins, PoolingMode, TlsMode};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{rows, sentence};
+use crate::output::{print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// How long to wait for an edge to reach a new database. This includes reading the catalog, and the
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
 /// steps.
-pub(crate) fn done(
+pub(crate) fn print_submitted(
     settings: &ClientSettings,
     what: &str,
     reply: v1::SubmitReply,
@@ -40,7 +40,7 @@ pub(crate) fn done(
         text.push_str("\nLeft to do: ");
         text.push_str(left);
     }
-    sentence(settings.format, &text, &value);
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 
@@ -53,48 +53,52 @@ pub(crate) async fn run(
         DatabasesCommand::List => list(settings).await,
         DatabasesCommand::Add(add) => {
             let (name, environment) = (add.name.clone(), add.environment.clone());
-            let command = Command::AddDatabase(v1::AddDatabase { database: Some(database(*add)?) });
+            let command =
+                Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(*add)?) });
             let mut admin = client::connect(settings).await?;
             let reply = client::submit(&mut admin, command).await?;
-            let reach = reach(&mut admin, &name, &environment, reply.epoch).await?;
+            let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
             if reach == DatabaseReachability::Pooler {
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
                      (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
                 )));
             }
             let value = json!({
                 "first_event": reply.first_event, "last_event": reply.last_event,
-                "epoch": reply.epoch, "reached_by": reach.by(),
+                "epoch": reply.epoch, "reached_by": reach.reaching_edge(),
             });
-            let text =
-                format!("{name} is added (epoch {}); {}", reply.epoch, reach.say(&environment));
-            sentence(settings.format, &text, &value);
-            if let Some(other) = another_entry(&mut admin, &environment, &name).await? {
-                crate::output::note(&format!(
+            let text = format!(
+                "{name} is added (epoch {}); {}",
+                reply.epoch,
+                reach.describe(&environment)
+            );
+            print_result(settings.format, &text, &value);
+            if let Some(other) = find_duplicate_entry(&mut admin, &environment, &name).await? {
+                crate::output::print_note(&format!(
                     "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
                 ));
             }
-            Ok(reach.answer())
+            Ok(reach.command_outcome())
         }
         DatabasesCommand::Harden(harden) => super::harden::run(settings, *harden).await,
         DatabasesCommand::Remove { name } => {
             let what = format!("{name} is removed");
             let mut admin = client::connect(settings).await?;
             let command = Command::RemoveDatabase(v1::RemoveDatabase { name });
-            done(settings, &what, client::submit(&mut admin, command).await?)
+            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
         }
         DatabasesCommand::Classify { name, column: None, all, .. } => {
-            show(settings, name, None, all).await
+            show_classifications(settings, name, None, all).await
         }
         DatabasesCommand::Classify { name, column: Some(column), reset: true, .. } => {
-            let [schema, relation, column_name] = parts(&column)?;
+            let [schema, relation, column_name] = split_column_path(&column)?;
             let reset =
                 v1::ResetClassification { database: name, schema, relation, column: column_name };
             let what = format!("{column} is classified automatically again");
             let mut admin = client::connect(settings).await?;
             let command = Command::ResetClassification(reset);
-            done(settings, &what, client::submit(&mut admin, command).await?)
+            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
         }
         DatabasesCommand::Classify {
             name,
@@ -102,16 +106,16 @@ pub(crate) async fn run(
             set: None,
             harmless: false,
             ..
-        } => show(settings, name, Some(column), true).await,
+        } => show_classifications(settings, name, Some(column), true).await,
         DatabasesCommand::Classify { name, column: Some(column), set, reason, ahead, .. } => {
             let tag = set.unwrap_or_default();
             let what = match tag.as_str() {
                 "" => format!("{column} is harmless"),
                 tag => format!("{column} holds {tag}"),
             };
-            let command = classification((name, &column), tag, reason, ahead)?;
+            let command = classify_command((name, &column), tag, reason, ahead)?;
             let mut admin = client::connect(settings).await?;
-            done(settings, &what, client::submit(&mut admin, command).await?)
+            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
 }
@@ -123,14 +127,14 @@ pub(super) async fn await_edge(
     entry: &v1::Database,
     epoch: u64,
 ) -> Result<()> {
-    let reach = reach(admin, &entry.name, &entry.environment, epoch).await?;
-    (reach.answer() == CommandOutcome::Done)
+    let reach = poll_reachability(admin, &entry.name, &entry.environment, epoch).await?;
+    (reach.command_outcome() == CommandOutcome::Done)
         .then_some(())
-        .ok_or_else(|| Failure::no(reach.say(&entry.environment)))
+        .ok_or_else(|| Failure::other(reach.describe(&entry.environment)))
 }
 
 /// Returns the name of another entry with the same host, port and database name.
-async fn another_entry(
+async fn find_duplicate_entry(
     admin: &mut AdminClient,
     environment: &str,
     name: &str,
@@ -159,7 +163,7 @@ enum DatabaseReachability {
 
 impl DatabaseReachability {
     /// Returns the edge that reached the database.
-    fn by(&self) -> Option<&str> {
+    fn reaching_edge(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
             Self::Not(_) | Self::Failed(..) | Self::Pooler | Self::NoEdge => None,
@@ -168,14 +172,14 @@ impl DatabaseReachability {
 
     /// Returns the outcome of `writ databases add`. Adding a database before the environment has an
     /// edge is a success.
-    fn answer(&self) -> CommandOutcome {
+    fn command_outcome(&self) -> CommandOutcome {
         match self {
             Self::By(_) | Self::NoEdge => CommandOutcome::Done,
             Self::Not(_) | Self::Failed(..) | Self::Pooler => CommandOutcome::No,
         }
     }
 
-    fn say(&self, environment: &str) -> String {
+    fn describe(&self, environment: &str) -> String {
         match self {
             Self::By(edge) => format!("{edge} has reached it and is classifying its columns"),
             Self::Not(edges) => format!(
@@ -191,7 +195,12 @@ impl DatabaseReachability {
     }
 
     /// Derives the result from the edges' status, for a database that was added in `epoch`.
-    fn of(edges: Vec<v1::EdgeStatus>, name: &str, environment: &str, epoch: u64) -> Self {
+    fn from_edge_status(
+        edges: Vec<v1::EdgeStatus>,
+        name: &str,
+        environment: &str,
+        epoch: u64,
+    ) -> Self {
         let serves = |edge: &v1::EdgeStatus| {
             edge.kind() == v1::NodeKind::Edge && edge.connected && edge.environment == environment
         };
@@ -219,7 +228,7 @@ impl DatabaseReachability {
 }
 
 /// Polls until an edge has reached the database, for at most [`REACH_WITHIN`].
-async fn reach(
+async fn poll_reachability(
     admin: &mut AdminClient,
     name: &str,
     environment: &str,
@@ -228,7 +237,7 @@ async fn reach(
     let began = Instant::now();
     loop {
         let edges = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
-        let reach = DatabaseReachability::of(edges, name, environment, epoch);
+        let reach = DatabaseReachability::from_edge_status(edges, name, environment, epoch);
         if !matches!(reach, DatabaseReachability::Not(_) | DatabaseReachability::Failed(..))
             || began.elapsed() > REACH_WITHIN
         {
@@ -240,7 +249,7 @@ async fn reach(
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_databases(v1::Empty {}).await?.into_inner();
-    let list: Vec<Value> = reply.databases.into_iter().map(row).collect();
+    let list: Vec<Value> = reply.databases.into_iter().map(database_row).collect();
     let columns = [
         ("DATABASE", "name"),
         ("ENVIRONMENT", "environment"),
@@ -249,7 +258,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("ROLE", "username"),
         ("TLS", "tls"),
     ];
-    rows(
+    print_rows(
         settings.format,
         &columns,
         &list,
@@ -258,7 +267,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-fn row(database: v1::Database) -> Value {
+fn database_row(database: v1::Database) -> Value {
     let tls = match database.tls() {
         v1::UpstreamTls::Disable => "disable",
         v1::UpstreamTls::Require => "require",
@@ -299,7 +308,7 @@ fn row(database: v1::Database) -> Value {
     })
 }
 
-fn credential(
+fn credential_ref(
     file: Option<String>,
     variable: Option<String>,
     source: Option<CredentialRef>,
@@ -321,13 +330,13 @@ pub(super) struct LoginOptions {
 
 impl LoginOptions {
     /// Returns the options for the restricted role, and those for the writer role.
-    pub(super) fn of(all: LimitedLogins) -> [Self; 2] {
+    pub(super) fn from_args(all: LimitedLogins) -> [Self; 2] {
         let of = |username,
                   file: Option<String>,
                   variable: Option<String>,
                   source: Option<CredentialRef>| {
             let is_given = file.is_some() || variable.is_some() || source.is_some();
-            Self { username, credential: is_given.then(|| credential(file, variable, source)) }
+            Self { username, credential: is_given.then(|| credential_ref(file, variable, source)) }
         };
         [
             of(
@@ -345,13 +354,13 @@ impl LoginOptions {
         ]
     }
 
-    fn complete(self, prefix: &str) -> Result<Option<v1::LimitedLogin>> {
+    fn into_login(self, prefix: &str) -> Result<Option<v1::LimitedLogin>> {
         match (self.username, self.credential) {
             (None, Some(_)) => Err(Failure::usage(format!(
                 "the {prefix} role's password needs --{prefix}-username"
             ))),
             (username, given) => {
-                let credential = given.or_else(|| Some(credential(None, None, None)));
+                let credential = given.or_else(|| Some(credential_ref(None, None, None)));
                 Ok(username.map(|username| v1::LimitedLogin { username, credential }))
             }
         }
@@ -359,9 +368,9 @@ impl LoginOptions {
 }
 
 /// Converts the options of a database to its message.
-pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
+pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
     let certificate = add.files.client_certificate_file.zip(add.files.client_key_file);
-    let [restricted, writer] = LoginOptions::of(add.login);
+    let [restricted, writer] = LoginOptions::from_args(add.login);
     let tls = match add.tls {
         TlsMode::Disable => v1::UpstreamTls::Disable,
         TlsMode::Require => v1::UpstreamTls::Require,
@@ -373,16 +382,20 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
         name: add.name,
         environment: add.environment,
         owner: add.owner,
-        tags: tags(&add.tags)?
+        tags: parse_tags(&add.tags)?
             .into_iter()
             .chain(add.files.tls_ca_file.map(|it| (writ_model::config::CA_FILE_TAG.to_owned(), it)))
             .collect(),
         host: add.host,
         port: add.port.into(),
         username: add.username,
-        credential: Some(credential(add.password_file, add.password_variable, add.password_from)),
-        restricted: restricted.complete("restricted")?,
-        writer: writer.complete("writer")?,
+        credential: Some(credential_ref(
+            add.password_file,
+            add.password_variable,
+            add.password_from,
+        )),
+        restricted: restricted.into_login("restricted")?,
+        writer: writer.into_login("writer")?,
         tls: tls.into(),
         pool_connections_max: match add.pooling {
             PoolingMode::Session => 0,
@@ -398,7 +411,7 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
     })
 }
 
-fn tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
+fn parse_tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
     let pair = |text: &String| {
         let (name, value) = text
             .split_once('=')
@@ -408,7 +421,7 @@ fn tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
     texts.iter().map(pair).collect()
 }
 
-async fn show(
+async fn show_classifications(
     settings: &ClientSettings,
     name: String,
     only: Option<String>,
@@ -436,7 +449,7 @@ async fn show(
             "not classified yet: edges classify a database within a minute after it is added, and all columns are masked until then"
         }
     };
-    rows(settings.format, &columns, &list, none);
+    print_rows(settings.format, &columns, &list, none);
     let found = only.is_none() || !list.is_empty();
     Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
 }
@@ -468,7 +481,7 @@ fn column_row(column: v1::ColumnClassification) -> Value {
 }
 
 /// Splits `schema.table.column` into its three parts.
-pub(crate) fn parts(column: &str) -> Result<[String; 3]> {
+pub(crate) fn split_column_path(column: &str) -> Result<[String; 3]> {
     let parts: Vec<&str> = column.splitn(3, '.').collect();
     let [schema, relation, column] = parts[..] else {
         return Err(Failure::usage(format!("invalid column `{column}`; use schema.table.column")));
@@ -476,13 +489,13 @@ pub(crate) fn parts(column: &str) -> Result<[String; 3]> {
     Ok([schema, relation, column].map(str::to_owned))
 }
 
-fn classification(
+fn classify_command(
     (database, column): (String, &str),
     tag: String,
     reason: String,
     ahead: bool,
 ) -> Result<Command> {
-    let [schema, relation, column] = parts(column)?;
+    let [schema, relation, column] = split_column_path(column)?;
     let said = v1::OverrideClassification {
         database,
         schema,
@@ -500,14 +513,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_column_has_three_parts() {
-        assert!(parts("public.customers.ssn").is_ok());
-        let error = parts("customers.ssn");
-        assert_eq!(error.expect_err("two parts").code(), 2);
+    fn a_column_path_requires_schema_table_and_column() {
+        assert!(split_column_path("public.customers.ssn").is_ok());
+        let error = split_column_path("customers.ssn");
+        assert_eq!(error.expect_err("two parts").exit_code(), 2);
     }
 
     #[test]
-    fn a_database_is_reached_once_an_edge_of_its_environment_says_so() {
+    fn reachability_counts_only_up_to_date_edges_of_the_same_environment() {
         let edge = |id: &str, environment: &str, served_epoch, unreached: &[&str]| v1::EdgeStatus {
             id: id.into(),
             kind: v1::NodeKind::Edge.into(),
@@ -517,8 +530,9 @@ mod tests {
             unreachable_databases: unreached.iter().map(|name| (*name).to_owned()).collect(),
             ..v1::EdgeStatus::default()
         };
-        let of =
-            |edges: &[v1::EdgeStatus]| DatabaseReachability::of(edges.to_vec(), "shop", "prod", 7);
+        let of = |edges: &[v1::EdgeStatus]| {
+            DatabaseReachability::from_edge_status(edges.to_vec(), "shop", "prod", 7)
+        };
         let elsewhere = edge("e-0", "staging", 7, &[]);
         assert_eq!(of(std::slice::from_ref(&elsewhere)), DatabaseReachability::NoEdge);
         let (cannot, old) = (edge("e-1", "prod", 7, &["shop"]), edge("e-2", "prod", 6, &[]));
@@ -536,14 +550,17 @@ mod tests {
 
     #[test]
     fn adding_fails_only_if_a_connected_edge_does_not_reach_the_database() {
-        assert_eq!(DatabaseReachability::Not(vec!["e-1".into()]).answer(), CommandOutcome::No);
-        assert_eq!(DatabaseReachability::By("e-1".into()).answer(), CommandOutcome::Done);
-        assert_eq!(DatabaseReachability::NoEdge.answer(), CommandOutcome::Done);
+        assert_eq!(
+            DatabaseReachability::Not(vec!["e-1".into()]).command_outcome(),
+            CommandOutcome::No
+        );
+        assert_eq!(DatabaseReachability::By("e-1".into()).command_outcome(), CommandOutcome::Done);
+        assert_eq!(DatabaseReachability::NoEdge.command_outcome(), CommandOutcome::Done);
     }
 
     #[test]
-    fn tags_are_pairs() {
-        assert_eq!(tags(&["tier=1".into()]).expect("a tag")["tier"], "1");
-        assert!(tags(&["tier".into()]).is_err());
+    fn tags_must_be_key_value_pairs() {
+        assert_eq!(parse_tags(&["tier=1".into()]).expect("a tag")["tier"], "1");
+        assert!(parse_tags(&["tier".into()]).is_err());
     }
 }

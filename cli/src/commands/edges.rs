@@ -10,7 +10,7 @@ use super::sessions;
 use crate::args::EdgesCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{ago, moment, now_micros, rows, sentence};
+use crate::output::{format_ago, format_time, now_micros, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// Runs `writ edges …`.
@@ -34,7 +34,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_edges(v1::Empty {}).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> =
-        reply.edges.into_iter().map(|edge| row(&edge, reply.epoch, now)).collect();
+        reply.edges.into_iter().map(|edge| edge_row(&edge, reply.epoch, now)).collect();
     let columns = [
         ("NODE", "id"),
         ("KIND", "kind"),
@@ -47,7 +47,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("SEEN", "seen"),
         ("VERSION", "software_version"),
     ];
-    rows(
+    print_rows(
         settings.format,
         &columns,
         &list,
@@ -71,32 +71,35 @@ async fn drain(
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
     if wait {
         // An earlier heartbeat may describe a previous drain, or miss the newest session.
-        let said_before = drained(&mut admin, &edge).await?.last_seen_micros;
+        let said_before = draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
         while !is_drained(&mut admin, &edge, said_before).await? {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
     let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
     let text = format!("{edge} {done} (event {})", reply.last_event);
-    sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
+    print_result(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
     Ok(CommandOutcome::Done)
 }
 
 /// Returns true if a heartbeat after `said_before` reports that the edge is draining and has no
 /// sessions.
 async fn is_drained(admin: &mut client::AdminClient, edge: &str, said_before: i64) -> Result<bool> {
-    let status = drained(admin, edge).await?;
+    let status = draining_edge_status(admin, edge).await?;
     let news = status.last_seen_micros > said_before;
     Ok(news && status.connected && status.draining && status.sessions == 0)
 }
 
 /// Returns the status of an edge that is being drained. Fails if it was removed or resumed.
-async fn drained(admin: &mut client::AdminClient, edge: &str) -> Result<v1::EdgeStatus> {
+async fn draining_edge_status(
+    admin: &mut client::AdminClient,
+    edge: &str,
+) -> Result<v1::EdgeStatus> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.into_iter().find(|status| status.id == edge);
-    let status = found.ok_or_else(|| Failure::no(format!("{edge} was removed")))?;
+    let status = found.ok_or_else(|| Failure::other(format!("{edge} was removed")))?;
     if status.drained_by.is_empty() {
-        return Err(Failure::no(format!("{edge} was resumed")));
+        return Err(Failure::other(format!("{edge} was resumed")));
     }
     Ok(status)
 }
@@ -109,7 +112,7 @@ async fn resume(settings: &ClientSettings, edge: String) -> Result<CommandOutcom
         0 => format!("{edge} was not drained"),
         event => format!("{edge} accepts sessions again (event {event})"),
     };
-    sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
+    print_result(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
     Ok(CommandOutcome::Done)
 }
 
@@ -119,7 +122,7 @@ async fn remove(settings: &ClientSettings, node: String) -> Result<CommandOutcom
     let reply = client::submit(&mut admin, command).await?;
     let text =
         format!("{node} was removed and no longer serves clients (event {})", reply.last_event);
-    sentence(settings.format, &text, &json!({"node": node, "event": reply.last_event}));
+    print_result(settings.format, &text, &json!({"node": node, "event": reply.last_event}));
     Ok(CommandOutcome::Done)
 }
 
@@ -128,18 +131,18 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the name and state of each node that has not applied `epoch` within [`TAKEN_WITHIN`].
 /// Revoked access may still work on those nodes.
-pub(crate) async fn not_obeying(
+pub(crate) async fn lagging_nodes(
     admin: &mut client::AdminClient,
     epoch: u64,
 ) -> Result<Vec<String>> {
     let until = tokio::time::Instant::now() + TAKEN_WITHIN;
     loop {
         let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
-        let late = reply.edges.into_iter().filter(|edge| !obeys(edge, epoch));
+        let late = reply.edges.into_iter().filter(|edge| !has_applied_epoch(edge, epoch));
         let late: Vec<String> = late
             .map(|edge| {
                 let (name, newest) = (edge.id.clone(), reply.epoch.max(epoch));
-                let state = row(&edge, newest, now_micros())["state"].take();
+                let state = edge_row(&edge, newest, now_micros())["state"].take();
                 format!("{name}: {}", state.as_str().unwrap_or_default())
             })
             .collect();
@@ -152,7 +155,7 @@ pub(crate) async fn not_obeying(
 
 /// Returns true if the node is connected, has applied `epoch` or a later one, and has rejected none
 /// since.
-fn obeys(edge: &v1::EdgeStatus, epoch: u64) -> bool {
+fn has_applied_epoch(edge: &v1::EdgeStatus, epoch: u64) -> bool {
     edge.connected && edge.epoch_rejected == 0 && edge.epoch_acknowledged >= epoch
 }
 
@@ -167,7 +170,7 @@ fn drain_state(edge: &v1::EdgeStatus) -> String {
     }
 }
 
-fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
+fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     let kind = match edge.kind() {
         v1::NodeKind::Edge => "edge",
         v1::NodeKind::Lake => "lake",
@@ -195,11 +198,11 @@ fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         "connected": edge.connected, "epoch_acknowledged": edge.epoch_acknowledged,
         "epoch_rejected": edge.epoch_rejected, "reject_reason": edge.reject_reason,
         "sessions": edge.sessions, "held": edge.held_statements, "spool_bytes": edge.spool_bytes,
-        "last_seen": moment(edge.last_seen_micros), "seen": ago(edge.last_seen_micros, now),
-        "certificate_expires_at": moment(edge.certificate_expires_at_micros),
+        "last_seen": format_time(edge.last_seen_micros), "seen": format_ago(edge.last_seen_micros, now),
+        "certificate_expires_at": format_time(edge.certificate_expires_at_micros),
         "software_version": edge.software_version, "draining": edge.draining,
         "drained_by": edge.drained_by, "drain_reason": edge.drain_reason,
-        "drain_deadline": moment(edge.drain_deadline_micros), "diverged": edge.diverged,
+        "drain_deadline": format_time(edge.drain_deadline_micros), "diverged": edge.diverged,
         "unreached": edge.unreachable_databases,
     })
 }
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejected_epoch_is_seen_before_anything_else() {
+    fn a_rejected_epoch_takes_precedence_in_the_edge_state() {
         let edge = v1::EdgeStatus {
             connected: true,
             epoch_acknowledged: 4,
@@ -217,32 +220,32 @@ mod tests {
             reject_reason: "line 3".into(),
             ..v1::EdgeStatus::default()
         };
-        assert_eq!(row(&edge, 5, 0)["state"], "rejected epoch 5: line 3");
+        assert_eq!(edge_row(&edge, 5, 0)["state"], "rejected epoch 5: line 3");
         // Also where it holds a later one, from before the control plane was restored.
         let ahead = v1::EdgeStatus { epoch_acknowledged: 26, ..edge.clone() };
-        assert_eq!(row(&ahead, 5, 0)["state"], "rejected epoch 5: line 3");
-        assert!(!obeys(&ahead, 5));
+        assert_eq!(edge_row(&ahead, 5, 0)["state"], "rejected epoch 5: line 3");
+        assert!(!has_applied_epoch(&ahead, 5));
         let behind = v1::EdgeStatus { epoch_rejected: 0, ..edge.clone() };
-        assert!(!obeys(&behind, 5) && obeys(&behind, 4));
-        assert_eq!(row(&behind, 5, 0)["state"], "behind (newest epoch: 5)");
+        assert!(!has_applied_epoch(&behind, 5) && has_applied_epoch(&behind, 4));
+        assert_eq!(edge_row(&behind, 5, 0)["state"], "behind (newest epoch: 5)");
         let drained = |draining, sessions| v1::EdgeStatus {
             drained_by: "user:ada".into(),
             draining,
             sessions,
             ..edge.clone()
         };
-        assert_eq!(row(&drained(false, 3), 5, 0)["state"], "to be drained");
-        let going = row(&drained(true, 3), 5, 0);
+        assert_eq!(edge_row(&drained(false, 3), 5, 0)["state"], "to be drained");
+        let going = edge_row(&drained(true, 3), 5, 0);
         assert_eq!(going["state"], "being drained by user:ada, 3 sessions left");
-        assert_eq!(row(&drained(true, 0), 5, 0)["state"], "drained by user:ada");
+        assert_eq!(edge_row(&drained(true, 0), 5, 0)["state"], "drained by user:ada");
         let reaches = |name: &str| v1::EdgeStatus {
             epoch_rejected: 0,
             unreachable_databases: vec![name.into()],
             ..edge.clone()
         };
-        let state = row(&reaches("shop"), 4, 0)["state"].to_string();
+        let state = edge_row(&reaches("shop"), 4, 0)["state"].to_string();
         assert!(state.contains("has not reached shop"), "{state}");
         let away = v1::EdgeStatus { connected: false, ..edge };
-        assert_eq!(row(&away, 5, 0)["state"], "away");
+        assert_eq!(edge_row(&away, 5, 0)["state"], "away");
     }
 }

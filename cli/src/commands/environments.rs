@@ -8,11 +8,11 @@ use writ_model::config::is_protected;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use crate::args::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 use crate::client;
-use crate::failure::{CommandOutcome, Result, file};
-use crate::output::{rows, span};
+use crate::failure::{CommandOutcome, Result, file_error};
+use crate::output::{format_duration, print_rows};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ environments` subcommand.
@@ -29,7 +29,7 @@ pub(crate) async fn run(
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let reply = admin.list_environments(v1::Empty {}).await?.into_inner();
-    let list: Vec<Value> = reply.environments.into_iter().map(row).collect();
+    let list: Vec<Value> = reply.environments.into_iter().map(environment_row).collect();
     let columns = [
         ("ENVIRONMENT", "name"),
         ("PROTECTED", "protected"),
@@ -39,11 +39,11 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("OAUTH ISSUER", "oauth_issuer"),
     ];
     let none = "no environments yet; add one with `writ environments add`";
-    rows(settings.format, &columns, &list, none);
+    print_rows(settings.format, &columns, &list, none);
     Ok(CommandOutcome::Done)
 }
 
-fn row(environment: v1::Environment) -> Value {
+fn environment_row(environment: v1::Environment) -> Value {
     let when_stale = match environment.when_stale() {
         v1::WhenStale::Refuse => "refuse",
         v1::WhenStale::ReadOnly => "read-only",
@@ -52,16 +52,16 @@ fn row(environment: v1::Environment) -> Value {
     };
     let v1::Environment { name, staleness_max_ms, when_stale: _, logins, protected } = environment;
     let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
-    let names = certificates.as_ref().map(names);
+    let names = certificates.as_ref().map(cert_names_label);
     json!({
         "protected": is_protected(&name, protected),
-        "name": name, "staleness_max_ms": staleness_max_ms, "age_max": span(staleness_max_ms),
+        "name": name, "staleness_max_ms": staleness_max_ms, "age_max": format_duration(staleness_max_ms),
         "when_stale": when_stale, "certificate_names": names,
         "oauth_issuer": oauth.map(|issuer| issuer.url),
     })
 }
 
-fn names(certificates: &v1::ClientCertificates) -> &'static str {
+fn cert_names_label(certificates: &v1::ClientCertificates) -> &'static str {
     match certificates.names() {
         v1::CertificateNames::Uri => "uri",
         v1::CertificateNames::UriOrCommonName => "uri-or-common-name",
@@ -82,21 +82,21 @@ async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOu
     } = add;
     let what = format!("environment {name} is added");
     let logins = v1::Logins {
-        certificates: client_ca.map(|path| certificates(&path, client_names)).transpose()?,
+        certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
         oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
     };
-    let environment = environment((name, protected), staleness_max, when_stale, logins);
+    let environment = environment_command((name, protected), staleness_max, when_stale, logins);
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
-    done(settings, &what, reply)
+    print_submitted(settings, &what, reply)
 }
 
-fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {
+fn read_client_ca(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {
     let names = match names {
         ClientNames::Uri => v1::CertificateNames::Uri,
         ClientNames::UriOrCommonName => v1::CertificateNames::UriOrCommonName,
     };
-    let ca_pem = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
+    let ca_pem = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
     Ok(v1::ClientCertificates { ca_pem, names: names.into() })
 }
 
@@ -115,7 +115,7 @@ pub(crate) const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 
 /// Builds the command that adds an environment with the default settings.
 pub(crate) fn default_environment(name: &str) -> Command {
-    environment(
+    environment_command(
         (name.to_owned(), None),
         STALENESS_MAX_MS,
         StaleBehavior::ReadOnly,
@@ -124,7 +124,7 @@ pub(crate) fn default_environment(name: &str) -> Command {
 }
 
 /// Builds the command that adds or replaces an environment.
-fn environment(
+fn environment_command(
     (name, protected): (String, Option<bool>),
     staleness_max_ms: u64,
     when_stale: StaleBehavior,

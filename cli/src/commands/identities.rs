@@ -4,23 +4,27 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use super::{edges, passwords};
 use crate::args::IdentitiesCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{OutputFormat, rows, sentence};
+use crate::output::{OutputFormat, print_result, print_rows};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
-pub(crate) fn invited(format: OutputFormat, issuer: &ClientSettings, reply: v1::InviteReply) {
+pub(crate) fn print_invitation(
+    format: OutputFormat,
+    issuer: &ClientSettings,
+    reply: v1::InviteReply,
+) {
     let name = reply.name.clone();
-    let invitation = IssuedToken::invitation(issuer, reply);
+    let invitation = IssuedToken::from_invitation(issuer, reply);
     let ends = invitation.expires_at();
     let value = json!({ "invitation": invitation.text, "name": name, "expires_at": ends });
-    sentence(format, &invitation.text, &value);
+    print_result(format, &invitation.text, &value);
     eprintln!(
         "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ join` and pastes it."
     );
@@ -35,7 +39,7 @@ pub(crate) async fn run(
     let (what, command) = match command {
         IdentitiesCommand::List => {
             let reply = admin.list_identities(v1::Empty {}).await?.into_inner();
-            let list: Vec<Value> = reply.principals.into_iter().map(row).collect();
+            let list: Vec<Value> = reply.principals.into_iter().map(principal_row).collect();
             let columns = [
                 ("WHO", "id"),
                 ("NAME", "display_name"),
@@ -43,9 +47,9 @@ pub(crate) async fn run(
                 ("ON BEHALF OF", "on_behalf_of"),
                 ("DISABLED", "disabled"),
             ];
-            rows(settings.format, &columns, &list, "no identities yet");
+            print_rows(settings.format, &columns, &list, "no identities yet");
             for v1::WithheldMembership { user, group } in reply.withheld {
-                crate::output::note(&format!(
+                crate::output::print_note(&format!(
                     "note: only SCIM lists {user} in {group}. That takes effect when a login confirms it, or with `writ identities groups`."
                 ));
             }
@@ -74,11 +78,11 @@ pub(crate) async fn run(
         }
         IdentitiesCommand::Invite { id, valid } => {
             let request = v1::InviteRequest { principal: id, valid_ms: valid.unwrap_or(0) };
-            let reply = client::secret_once_approved(&mut admin, async |admin| {
+            let reply = client::fetch_approved_secret(&mut admin, async |admin| {
                 admin.invite(request.clone()).await
             })
             .await?;
-            invited(settings.format, settings, reply);
+            print_invitation(settings.format, settings, reply);
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Review { answers } => {
@@ -86,7 +90,7 @@ pub(crate) async fn run(
         }
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
-    done(settings, &what, client::submit(&mut admin, command).await?)
+    print_submitted(settings, &what, client::submit(&mut admin, command).await?)
 }
 
 /// Disables a principal, and reports the nodes that have not applied the change, because disabling
@@ -99,14 +103,14 @@ async fn disable(
     let what = format!("{id} is disabled; its sessions and those of its agents are ended");
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;
-    let late = edges::not_obeying(admin, reply.epoch).await?.into_iter();
+    let late = edges::lagging_nodes(admin, reply.epoch).await?.into_iter();
     reply.next_steps.extend(late.map(|late| {
         format!("{id} may still have access on a node that has not applied the change ({late}): stop that node, or repair it and check `writ edges list`")
     }));
-    done(settings, &what, reply)
+    print_submitted(settings, &what, reply)
 }
 
-fn row(principal: v1::Principal) -> Value {
+fn principal_row(principal: v1::Principal) -> Value {
     let groups = principal.shown_groups(crate::output::now_micros());
     let v1::Principal { id, display_name, on_behalf_of, disabled, .. } = principal;
     json!({

@@ -7,14 +7,14 @@ use writ_proto::v1;
 use writ_proto::v1::federation_change::Change;
 use writ_proto::v1::federation_setting::Kind;
 
-use super::auth::paste;
-use super::databases::done;
+use super::auth::read_secret_from_stdin;
+use super::databases::print_submitted;
 use crate::args::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
 use crate::client::{self, AdminClient};
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{sentence, whole_rows};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{print_result, print_rows_wrapped};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ identity-providers` subcommand.
@@ -36,15 +36,15 @@ pub(crate) async fn run(
                 "members of {} get {} at their next login or refresh",
                 map.provider_group, map.group
             ),
-            add(Kind::Mapping(mapping(map))),
+            add_trust_change(Kind::Mapping(mapping_from_args(map))),
         ),
         Subcommand::Unmap(map) => (
             format!("{} no longer grants {}", map.provider_group, map.group),
-            Change::RemoveMapping(mapping(map)),
+            Change::RemoveMapping(mapping_from_args(map)),
         ),
         Subcommand::Link { provider, user, subject } => (
             format!("{user} now logs in with {provider}"),
-            add(Kind::Link(v1::AccountLink { provider, subject, user })),
+            add_trust_change(Kind::Link(v1::AccountLink { provider, subject, user })),
         ),
         Subcommand::ScimToken { provider, revoke: false } => {
             return new_scim_token(settings, provider).await;
@@ -60,20 +60,20 @@ pub(crate) async fn run(
         }
     };
     let reply = submit(&mut client::connect(settings).await?, change).await?;
-    done(settings, &what, reply)
+    print_submitted(settings, &what, reply)
 }
 
 /// Generates a SCIM token, and prints it alone on its line so that it can be captured.
 async fn new_scim_token(settings: &ClientSettings, provider: String) -> Result<CommandOutcome> {
     let token = format!("writ-scim-{}", hex::encode(rand::random::<[u8; 32]>()));
-    let change = add(scim_token(provider, &token));
+    let change = add_trust_change(scim_token_trust(provider, &token));
     submit(&mut client::connect(settings).await?, change).await?;
-    sentence(settings.format, &token, &json!({ "token": token }));
+    print_result(settings.format, &token, &json!({ "token": token }));
     Ok(CommandOutcome::Done)
 }
 
 /// Returns the trust that makes `token` the SCIM token of `provider`.
-pub(crate) fn scim_token(provider: String, token: &str) -> Kind {
+pub(crate) fn scim_token_trust(provider: String, token: &str) -> Kind {
     Kind::ScimToken(v1::ScimToken { provider, sha256: sha256(token) })
 }
 
@@ -83,20 +83,23 @@ fn sha256(text: &str) -> Vec<u8> {
 
 async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
     let request = v1::FederationChange { change: Some(change) };
-    client::once_approved(admin, false, async |admin| admin.change_trust(request.clone()).await)
-        .await
+    client::submit_with_approval(admin, false, async |admin| {
+        admin.change_trust(request.clone()).await
+    })
+    .await
 }
 
 /// Returns the change that adds a trust.
-pub(crate) fn add(kind: Kind) -> Change {
+pub(crate) fn add_trust_change(kind: Kind) -> Change {
     Change::Add(v1::FederationSetting { kind: Some(kind) })
 }
 
 fn add_provider(args: AddProvider) -> Result<Change> {
-    let client_secret = args.client_secret_stdin.then(|| paste("client secret")).transpose()?;
+    let client_secret =
+        args.client_secret_stdin.then(|| read_secret_from_stdin("client secret")).transpose()?;
     let provider = v1::IdentityProvider {
         name: args.name,
-        issuer: Some(issuer(args.issuer)?),
+        issuer: Some(issuer_from_args(args.issuer)?),
         client_id: args.client_id,
         client_secret: client_secret.unwrap_or_default(),
         scopes: args.scopes,
@@ -106,10 +109,10 @@ fn add_provider(args: AddProvider) -> Result<Change> {
             .subject_claim
             .map_or(args.preset == Some(ProviderPreset::Entra), |it| it == "oid"),
         omitted_scopes: args.omitted_scopes,
-        authorization_parameters: conditions(args.authorization_parameters)?,
-        required_claims: conditions(args.required_claims)?,
+        authorization_parameters: claim_conditions(args.authorization_parameters)?,
+        required_claims: claim_conditions(args.required_claims)?,
     };
-    Ok(add(Kind::Provider(with_preset(provider, args.preset))))
+    Ok(add_trust_change(Kind::Provider(with_preset(provider, args.preset))))
 }
 
 /// Fills in the settings of `preset` that `provider` leaves open.
@@ -137,21 +140,28 @@ pub(crate) fn with_preset(
 
 fn add_workload(args: AddWorkload) -> Result<Change> {
     let AddWorkload { name, issuer: platform, audience, claims, service } = args;
-    let (issuer, claims) = (Some(issuer(platform)?), conditions(claims)?);
-    Ok(add(Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service })))
+    let (issuer, claims) = (Some(issuer_from_args(platform)?), claim_conditions(claims)?);
+    Ok(add_trust_change(Kind::Workload(v1::WorkloadRule {
+        name,
+        issuer,
+        audience,
+        claims,
+        service,
+    })))
 }
 
-fn mapping(MapGroup { provider, provider_group, group }: MapGroup) -> v1::GroupMapping {
+fn mapping_from_args(MapGroup { provider, provider_group, group }: MapGroup) -> v1::GroupMapping {
     v1::GroupMapping { provider, provider_group, group }
 }
 
-fn issuer(IssuerArgs { issuer, issuer_ca }: IssuerArgs) -> Result<v1::TokenIssuer> {
-    let read = |path: &std::path::Path| std::fs::read_to_string(path).map_err(|e| file(path, e));
+fn issuer_from_args(IssuerArgs { issuer, issuer_ca }: IssuerArgs) -> Result<v1::TokenIssuer> {
+    let read =
+        |path: &std::path::Path| std::fs::read_to_string(path).map_err(|e| file_error(path, e));
     let ca_pem = issuer_ca.as_deref().map(read).transpose()?.unwrap_or_default();
     Ok(v1::TokenIssuer { url: issuer, ca_pem })
 }
 
-fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
+fn claim_conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
     let mut conditions = BTreeMap::new();
     for (claim, value) in pairs {
         if conditions.insert(claim.clone(), value).is_some() {
@@ -163,18 +173,18 @@ fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> 
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_trusts(v1::Empty {}).await?.into_inner();
-    let list: Vec<Value> = reply.settings.into_iter().map(row).collect();
+    let list: Vec<Value> = reply.settings.into_iter().map(trust_row).collect();
     let columns = [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details")];
     let none = "no identity providers yet; add one with `writ identity-providers add`";
-    whole_rows(settings.format, &columns, &list, none);
+    print_rows_wrapped(settings.format, &columns, &list, none);
     Ok(CommandOutcome::Done)
 }
 
-fn row(trust: v1::FederationSetting) -> Value {
+fn trust_row(trust: v1::FederationSetting) -> Value {
     let (kind, name, details) = match trust.kind {
         Some(Kind::Provider(provider)) => {
             let mut details =
-                vec![describe(provider.issuer), format!("client {:?}", provider.client_id)];
+                vec![describe_issuer(provider.issuer), format!("client {:?}", provider.client_id)];
             let custom = [
                 ("groups from", provider.groups_claim, "groups"),
                 ("names from", provider.name_claim, ""),
@@ -185,17 +195,19 @@ fn row(trust: v1::FederationSetting) -> Value {
             let custom = custom.into_iter().filter(|(_, value, default)| value != default);
             details.extend(custom.map(|(label, value, _)| format!("{label} {value:?}")));
             details.extend(
-                required(provider.authorization_parameters).map(|it| format!("parameter {it}")),
+                format_required_claims(provider.authorization_parameters)
+                    .map(|it| format!("parameter {it}")),
             );
-            details.extend(required(provider.required_claims));
+            details.extend(format_required_claims(provider.required_claims));
             ("provider", provider.name, details.join(", "))
         }
         Some(Kind::Mapping(v1::GroupMapping { provider, provider_group, group })) => {
             ("group", provider, format!("{provider_group:?} grants {group}"))
         }
         Some(Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service })) => {
-            let mut details = vec![service, describe(issuer), format!("audience {audience:?}")];
-            details.extend(required(claims));
+            let mut details =
+                vec![service, describe_issuer(issuer), format!("audience {audience:?}")];
+            details.extend(format_required_claims(claims));
             ("workload", name, details.join(", "))
         }
         Some(Kind::Link(v1::AccountLink { provider, subject, user })) => {
@@ -209,11 +221,11 @@ fn row(trust: v1::FederationSetting) -> Value {
     json!({ "kind": kind, "name": name, "details": details })
 }
 
-fn required(claims: BTreeMap<String, String>) -> impl Iterator<Item = String> {
+fn format_required_claims(claims: BTreeMap<String, String>) -> impl Iterator<Item = String> {
     claims.into_iter().map(|(claim, value)| format!("{}={value:?}", claim.escape_debug()))
 }
 
-fn describe(issuer: Option<v1::TokenIssuer>) -> String {
+fn describe_issuer(issuer: Option<v1::TokenIssuer>) -> String {
     let v1::TokenIssuer { url, ca_pem } = issuer.unwrap_or_default();
     if ca_pem.is_empty() {
         return url;

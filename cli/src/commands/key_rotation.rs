@@ -5,7 +5,7 @@ use writ_proto::v1;
 
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{moment, sentence};
+use crate::output::{format_time, print_result};
 use crate::settings::ClientSettings;
 
 /// Rotates the keys. `overlap_ms` is the time for which the previous keys stay trusted.
@@ -15,7 +15,7 @@ pub(super) async fn rotate(
     force: bool,
 ) -> Result<CommandOutcome> {
     let request = v1::RotateKeysRequest { overlap_ms, force };
-    let keys = client::cluster(settings).await?.rotate_keys(request).await?.into_inner();
+    let keys = client::connect_cluster(settings).await?.rotate_keys(request).await?.into_inner();
     let text = format!(
         "The CA and the signing keys are replaced. The previous ones stay trusted until {}.
 Control plane nodes that have the new keys: {}.{}
@@ -25,24 +25,25 @@ Next steps:
      `writ cluster rotate-keys --finish`. Until the overlap ends, a thief can still forge tokens.
   2. Run `writ cluster backup`. Earlier backups lack the new keys.
   3. After the overlap, copy ca.pem from the control plane's data directory to your clients.",
-        moment(keys.overlap_ends_micros),
+        format_time(keys.overlap_ends_micros),
         keys.holders.join(", "),
-        outdated(&keys),
+        outdated_nodes_line(&keys),
     );
-    sentence(settings.format, &text, &to_json(&keys));
+    print_result(settings.format, &text, &to_json(&keys));
     Ok(CommandOutcome::Done)
 }
 
 /// Ends the overlap of the last rotation.
-pub(super) async fn finish(settings: &ClientSettings) -> Result<CommandOutcome> {
-    let keys = client::cluster(settings).await?.retire_keys(v1::Empty {}).await?.into_inner();
+pub(super) async fn end_overlap(settings: &ClientSettings) -> Result<CommandOutcome> {
+    let keys =
+        client::connect_cluster(settings).await?.retire_keys(v1::Empty {}).await?.into_inner();
     // Somebody who believes that this command replaces the keys must not be reassured.
     let is_safe = keys.rotated_at_micros != 0 && keys.exposed_to_nodes.is_empty();
     let retired = match keys.rotated_at_micros {
         0 => "The keys have never been rotated, so there is no overlap to end.".to_owned(),
         at => format!(
             "The keys from before {} are no longer trusted, and neither are the tokens that they signed.",
-            moment(at)
+            format_time(at)
         ),
     };
     let next = match is_safe {
@@ -51,12 +52,16 @@ pub(super) async fn finish(settings: &ClientSettings) -> Result<CommandOutcome> 
         }
         false => "The current keys still need replacing: run `writ cluster rotate-keys`.",
     };
-    sentence(settings.format, &format!("{retired}{}\n{next}", outdated(&keys)), &to_json(&keys));
+    print_result(
+        settings.format,
+        &format!("{retired}{}\n{next}", outdated_nodes_line(&keys)),
+        &to_json(&keys),
+    );
     Ok(if is_safe { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// Returns a line that names the edges and lakes that have not switched keys, or nothing.
-fn outdated(keys: &v1::KeyStatus) -> String {
+fn outdated_nodes_line(keys: &v1::KeyStatus) -> String {
     if keys.outdated_nodes.is_empty() {
         return String::new();
     }
@@ -67,13 +72,14 @@ fn outdated(keys: &v1::KeyStatus) -> String {
 }
 
 /// Describes the keys in one line.
-pub(super) fn summary(keys: &v1::KeyStatus) -> String {
+pub(super) fn describe_keys(keys: &v1::KeyStatus) -> String {
     let mut parts = vec![match keys.rotated_at_micros {
         0 => "never rotated".to_owned(),
-        at => format!("rotated {}", moment(at)),
+        at => format!("rotated {}", format_time(at)),
     }];
     if keys.overlap_ends_micros != 0 {
-        parts.push(format!("previous keys trusted until {}", moment(keys.overlap_ends_micros)));
+        parts
+            .push(format!("previous keys trusted until {}", format_time(keys.overlap_ends_micros)));
     }
     if !keys.outdated_nodes.is_empty() {
         parts.push(format!("not switched yet: {}", keys.outdated_nodes.join(", ")));
@@ -98,7 +104,7 @@ pub(super) fn to_json(keys: &v1::KeyStatus) -> Value {
         outdated_nodes: outdated,
         holders,
     } = keys;
-    let time = |micros: &i64| (*micros != 0).then(|| moment(*micros));
+    let time = |micros: &i64| (*micros != 0).then(|| format_time(*micros));
     json!({
         "rotated_at": time(rotated_at_micros), "overlap_ends": time(overlap_ends_micros),
         "exposed_to": exposed_to, "ca_sha256": hex::encode(ca_sha256), "outdated": outdated,

@@ -15,11 +15,11 @@ use writ_model::password::{ITERATIONS, KEY_BYTES, PasswordKeys, SALT_BYTES};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use crate::args::PasswordCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, moment, rows, sentence};
+use crate::output::{OutputFormat, format_time, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// Number of random bytes in a generated password.
@@ -44,7 +44,7 @@ pub(crate) async fn run(
             let what =
                 format!("password {number} of {id} is removed; sessions that it opened continue");
             let command = Command::RemovePassword(v1::RemovePassword { id, number });
-            done(settings, &what, client::submit(&mut admin, command).await?)
+            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
 }
@@ -58,11 +58,11 @@ async fn list(settings: &ClientSettings, id: String) -> Result<CommandOutcome> {
         // A password from before passwords had environments is valid in all of them.
         let all = || vec!["all".to_owned()];
         let environments = if environments.is_empty() { all() } else { environments };
-        json!({ "number": number, "set_at": moment(set_at_micros), "environments": environments })
+        json!({ "number": number, "set_at": format_time(set_at_micros), "environments": environments })
     };
     let list: Vec<Value> = reply.passwords.into_iter().map(row).collect();
     let columns = [("NUMBER", "number"), ("SET", "set_at"), ("ENVIRONMENTS", "environments")];
-    rows(
+    print_rows(
         settings.format,
         &columns,
         &list,
@@ -83,13 +83,14 @@ async fn set(
     // A service's passwords share one salt, because SCRAM sends the salt before the client proves
     // which password it knows.
     let salt = match known.salt.as_slice() {
-        [] => random::<SALT_BYTES>(),
-        salt => {
-            salt.try_into().map_err(|_| Failure::no("unsupported salt length; upgrade `writ`"))?
-        }
+        [] => random_bytes::<SALT_BYTES>(),
+        salt => salt
+            .try_into()
+            .map_err(|_| Failure::other("unsupported salt length; upgrade `writ`"))?,
     };
-    let (password, made) = if stdin { (read()?, false) } else { (make(), true) };
-    let keys = keys(password.expose(), &salt);
+    let (password, made) =
+        if stdin { (read_password()?, false) } else { (generate_password(), true) };
+    let keys = derive_scram_keys(password.expose(), &salt);
     let wire = v1::SetPassword {
         id: id.clone(),
         salt: salt.to_vec(),
@@ -104,12 +105,12 @@ async fn set(
         format!("the password of {id} is set (epoch {}); connect with user={id}", reply.epoch);
     let mut value = json!({ "id": id, "epoch": reply.epoch });
     if !made {
-        sentence(settings.format, &how, &value);
+        print_result(settings.format, &how, &value);
         return Ok(CommandOutcome::Done);
     }
     value["password"] = json!(password.expose());
     if settings.format == OutputFormat::Json {
-        sentence(settings.format, &how, &value);
+        print_result(settings.format, &how, &value);
     } else {
         // Print only the password on standard output, so that a script can redirect it.
         eprintln!("{how}\nThe password will not be shown again:");
@@ -118,26 +119,26 @@ async fn set(
     Ok(CommandOutcome::Done)
 }
 
-fn random<const N: usize>() -> [u8; N] {
+fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     rand::RngCore::fill_bytes(&mut rand::rng(), &mut bytes);
     bytes
 }
 
-fn make() -> Secret<String> {
-    Secret::new(URL_SAFE_NO_PAD.encode(random::<MADE_BYTES>()))
+fn generate_password() -> Secret<String> {
+    Secret::new(URL_SAFE_NO_PAD.encode(random_bytes::<MADE_BYTES>()))
 }
 
-fn read() -> Result<Secret<String>> {
+fn read_password() -> Result<Secret<String>> {
     if std::io::stdin().is_terminal() {
         eprint!("Type the new password: ");
     }
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).map_err(|error| Failure::usage(error.to_string()))?;
-    accepted(line.trim_end_matches(['\r', '\n']))
+    validate_length(line.trim_end_matches(['\r', '\n']))
 }
 
-fn accepted(password: &str) -> Result<Secret<String>> {
+fn validate_length(password: &str) -> Result<Secret<String>> {
     if password.chars().count() < CHARS_MIN || password.len() > BYTES_MAX {
         return Err(Failure::usage(format!(
             "a password must have at least {CHARS_MIN} characters and at most {BYTES_MAX} bytes; omit --stdin to generate one"
@@ -148,7 +149,7 @@ fn accepted(password: &str) -> Result<Secret<String>> {
 
 /// Derives the SCRAM-SHA-256 keys (RFC 5802). A password that SASLprep (RFC 4013) rejects is used
 /// unchanged, as in every PostgreSQL client.
-fn keys(password: &str, salt: &[u8; SALT_BYTES]) -> PasswordKeys {
+fn derive_scram_keys(password: &str, salt: &[u8; SALT_BYTES]) -> PasswordKeys {
     let prepared = stringprep::saslprep(password).unwrap_or(password.into());
     let mut salted = [0; KEY_BYTES];
     let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
@@ -172,38 +173,38 @@ mod tests {
 
     use super::*;
 
-    fn shown(password: &str, salt: &str) -> (String, String) {
+    fn base64_keys(password: &str, salt: &str) -> (String, String) {
         let salt = STANDARD.decode(salt).expect("base64").try_into().expect("16 bytes");
-        let PasswordKeys { stored_key, server_key } = keys(password, &salt);
+        let PasswordKeys { stored_key, server_key } = derive_scram_keys(password, &salt);
         (STANDARD.encode(stored_key.expose()), STANDARD.encode(server_key.expose()))
     }
 
     #[test]
-    fn keys_are_those_of_rfc_7677s_example() {
-        let (stored_key, server_key) = shown("pencil", "W22ZaJ0SNY7soEsUEjb6gQ==");
+    fn scram_keys_match_the_rfc_7677_example() {
+        let (stored_key, server_key) = base64_keys("pencil", "W22ZaJ0SNY7soEsUEjb6gQ==");
         assert_eq!(stored_key, "WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=");
         assert_eq!(server_key, "wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=");
     }
 
     #[test]
-    fn passwords_that_look_the_same_are_the_same() {
+    fn passwords_are_normalized_with_saslprep() {
         let salt = "W22ZaJ0SNY7soEsUEjb6gQ==";
         // RFC 4013, section 3: a soft hyphen is left out, a feminine ordinal is an `a`, a Roman nine is `IX`.
         for (written, prepared) in [("I\u{ad}X", "IX"), ("\u{aa}", "a"), ("\u{2168}", "IX")] {
-            assert_eq!(shown(written, salt), shown(prepared, salt), "{written:?}");
+            assert_eq!(base64_keys(written, salt), base64_keys(prepared, salt), "{written:?}");
         }
-        assert_ne!(shown("user", salt), shown("USER", salt), "the case is kept");
+        assert_ne!(base64_keys("user", salt), base64_keys("USER", salt), "the case is kept");
         // A control character is prohibited: then nothing is done to the text.
-        assert_ne!(shown("\u{7}I\u{ad}X", salt), shown("\u{7}IX", salt));
+        assert_ne!(base64_keys("\u{7}I\u{ad}X", salt), base64_keys("\u{7}IX", salt));
     }
 
     #[test]
-    fn short_passwords_are_not_taken() {
-        let made = make();
-        accepted(made.expose()).expect("what is made here");
-        assert_ne!(made, make());
+    fn too_short_and_too_long_passwords_are_rejected() {
+        let made = generate_password();
+        validate_length(made.expose()).expect("what is made here");
+        assert_ne!(made, generate_password());
         for bad in ["", "fifteen-letters", &"x".repeat(BYTES_MAX + 1)] {
-            assert_eq!(accepted(bad).expect_err("refused").code(), 2, "{bad}");
+            assert_eq!(validate_length(bad).expect_err("refused").exit_code(), 2, "{bad}");
         }
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use writ_audit::questions::{self, AuditQuestion, LIMIT, QUESTIONS, QuestionParameter};
 
 use crate::failure::{Failure, Result};
-use crate::output::{OutputFormat, document, say};
+use crate::output::{OutputFormat, print_json, say};
 
 /// Parameters that nearly every question takes. The list mentions them only once.
 const COMMON: [&str; 3] = ["since", "until", "limit"];
@@ -20,13 +20,13 @@ pub(super) struct PreparedQuestion {
     /// The SQL shown to the user.
     pub(super) query: String,
     /// The same SQL with the limit raised by one, to detect truncation.
-    pub(super) one_more: String,
+    pub(super) query_with_extra_row: String,
     /// Maximum number of rows to show.
     pub(super) limit: usize,
 }
 
 /// Looks up a question by name or number, and fills in `values` (`name=value`).
-pub(super) fn find(which: &str, values: &[String]) -> Result<PreparedQuestion> {
+pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     let usage = |error: questions::QuestionError| Failure::usage(error.to_string());
     let question = questions::find(which).map_err(usage)?;
     let mut pairs = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     let Some(limit) = question.limit(&pairs) else {
         return Ok(PreparedQuestion {
             question,
-            one_more: query.clone(),
+            query_with_extra_row: query.clone(),
             query,
             limit: usize::MAX,
         });
@@ -57,14 +57,14 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     Ok(PreparedQuestion {
         question,
         query,
-        one_more,
+        query_with_extra_row: one_more,
         limit: usize::try_from(limit).unwrap_or(usize::MAX),
     })
 }
 
 /// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
 /// would look like proof that nothing happened.
-pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
+pub(super) fn empty_result_hint(values: &[String]) -> Option<String> {
     let is_name = |value: &&str| value.split_once('=').is_some_and(|(of, _)| NAMES.contains(&of));
     let names: Vec<&str> = values.iter().map(String::as_str).filter(is_name).collect();
     (!names.is_empty()).then(|| {
@@ -77,22 +77,24 @@ pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
 pub(super) fn list(format: OutputFormat) {
     match format {
         OutputFormat::Json => {
-            let all =
-                QUESTIONS.iter().enumerate().map(|(place, question)| object(place + 1, question));
-            document(&Value::Array(all.collect()));
+            let all = QUESTIONS
+                .iter()
+                .enumerate()
+                .map(|(place, question)| question_json(place + 1, question));
+            print_json(&Value::Array(all.collect()));
         }
-        OutputFormat::Table => say!("{}", text()),
+        OutputFormat::Table => say!("{}", format_question_list()),
     }
 }
 
-fn object(number: usize, question: &AuditQuestion) -> Value {
+fn question_json(number: usize, question: &AuditQuestion) -> Value {
     let AuditQuestion { name, group, title, parameters, .. } = question;
     let parameter = |one: &QuestionParameter| json!({ "name": one.name, "default": one.default, "needed": one.is_needed });
     let parameters: Vec<Value> = parameters.iter().map(parameter).collect();
     json!({ "number": number, "name": name, "group": group, "question": title, "parameters": parameters })
 }
 
-fn text() -> String {
+fn format_question_list() -> String {
     let width = |of: fn(&AuditQuestion) -> &str| {
         QUESTIONS.iter().map(|question| of(question).chars().count()).max().unwrap_or(0)
     };
@@ -104,8 +106,11 @@ fn text() -> String {
             lines.push(format!("\n{group}"));
         }
         let AuditQuestion { name, title, parameters, .. } = question;
-        let line =
-            format!("{:>4}  {name:names$}  {title:titles$}  {}", place + 1, written(parameters));
+        let line = format!(
+            "{:>4}  {name:names$}  {title:titles$}  {}",
+            place + 1,
+            format_parameters(parameters)
+        );
         lines.push(line.trim_end().to_owned());
     }
     lines.push(
@@ -117,7 +122,7 @@ fn text() -> String {
 }
 
 /// Formats a question's parameters, except the common ones: `table=… [column, schema, database]`.
-fn written(parameters: &[QuestionParameter]) -> String {
+fn format_parameters(parameters: &[QuestionParameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
     let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) =
         own.partition(|one| one.is_needed);
@@ -136,8 +141,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_short_and_says_what_each_needs() {
-        let text = text();
+    fn the_question_list_shows_parameters_and_fits_120_columns() {
+        let text = format_question_list();
         assert!(text.starts_with("Who saw what\n   1  readers "), "{text}");
         let first = text.lines().nth(1).unwrap_or_default();
         assert!(first.contains("Who read a table, or a column of it?"), "{first}");
@@ -146,36 +151,41 @@ mod tests {
     }
 
     #[test]
-    fn one_row_more_is_asked_for_than_is_shown() {
-        let asked = find("gaps", &["limit=7".to_owned()]).expect("a question");
-        assert!(asked.query.ends_with("\nLIMIT 7") && asked.one_more.ends_with("\nLIMIT 8"));
+    fn a_question_fetches_one_row_beyond_its_limit() {
+        let asked = prepare_question("gaps", &["limit=7".to_owned()]).expect("a question");
+        assert!(
+            asked.query.ends_with("\nLIMIT 7") && asked.query_with_extra_row.ends_with("\nLIMIT 8")
+        );
         assert_eq!(asked.limit, 7);
     }
 
     #[test]
-    fn until_alone_is_about_all_time_before_it() {
+    fn until_without_since_has_no_lower_time_bound() {
         let has_until = |one: &&AuditQuestion| one.parameters.iter().any(|it| it.name == "until");
         for question in QUESTIONS.iter().filter(has_until) {
             let needed = question.parameters.iter().filter(|one| one.is_needed);
             let needed = needed.map(|one| format!("{}=x", one.name));
             let values: Vec<String> = needed.chain(["until=2026-01-01".to_owned()]).collect();
-            let query = find(question.name, &values).expect("a question").query;
+            let query = prepare_question(question.name, &values).expect("a question").query;
             assert!(query.contains(EVER), "{query}");
         }
     }
 
     #[test]
-    fn no_rows_for_a_name_are_not_taken_for_an_answer() {
+    fn an_empty_result_filtered_by_name_gets_a_spelling_hint() {
         let values = ["since=1d".to_owned(), "table=custmers".to_owned()];
-        assert!(of_no_rows(&values).is_some_and(|said| said.contains("check table=custmers, and")));
-        assert_eq!(of_no_rows(&values[..1]), None);
+        assert!(
+            empty_result_hint(&values)
+                .is_some_and(|said| said.contains("check table=custmers, and"))
+        );
+        assert_eq!(empty_result_hint(&values[..1]), None);
     }
 
     #[test]
-    fn what_makes_no_sense_is_said() {
+    fn unknown_questions_and_malformed_parameters_are_explained() {
         let failed = |which: &str, values: &[&str]| {
             let values: Vec<String> = values.iter().map(|value| (*value).to_owned()).collect();
-            find(which, &values).map(drop).map_err(|failure| failure.to_string())
+            prepare_question(which, &values).map(drop).map_err(|failure| failure.to_string())
         };
         assert_eq!(failed("7", &["since=30d"]), Ok(()));
         let expected = "`30d` is not NAME=VALUE, such as since=30d".to_owned();

@@ -6,7 +6,9 @@ use writ_proto::v1::SessionState;
 
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{OutputFormat, age, moment, now_micros, object, rows, sentence};
+use crate::output::{
+    OutputFormat, format_elapsed, format_time, now_micros, print_object, print_result, print_rows,
+};
 use crate::settings::ClientSettings;
 
 const COLUMNS: [(&str, &str); 9] = [
@@ -29,18 +31,18 @@ pub(crate) async fn top(settings: &ClientSettings, edge: Option<String>) -> Resu
     let list: Vec<Value> = reply
         .edges
         .iter()
-        .flat_map(|of| of.sessions.iter().map(|session| row(&of.edge, session, now)))
+        .flat_map(|of| of.sessions.iter().map(|session| session_row(&of.edge, session, now)))
         .collect();
-    let notes: Vec<String> = reply.edges.iter().filter_map(note).collect();
+    let notes: Vec<String> = reply.edges.iter().filter_map(incomplete_list_note).collect();
     match settings.format {
         OutputFormat::Table => {
-            rows(settings.format, &COLUMNS, &list, "no sessions");
-            notes.iter().for_each(|note| crate::output::note(note));
+            print_rows(settings.format, &COLUMNS, &list, "no sessions");
+            notes.iter().for_each(|note| crate::output::print_note(note));
         }
         OutputFormat::Json => {
             let edges: Vec<Value> = reply.edges.iter().map(edge_row).collect();
             let all = json!({"sessions": list, "edges": edges, "deadline_ms": reply.deadline_ms});
-            object(settings.format, &[], &all);
+            print_object(settings.format, &[], &all);
         }
     }
     // Exit with 1 if the requested edge did not answer.
@@ -64,16 +66,16 @@ pub(crate) async fn kill(
     let text = format!(
         "{} of {} at {} is ended (event {})",
         live.session,
-        who(&live),
+        describe_principal(&live),
         reply.edge,
         reply.event
     );
-    sentence(settings.format, &text, &value);
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 
 /// Returns a note if the edge's list of sessions is incomplete.
-fn note(of: &v1::EdgeSessions) -> Option<String> {
+fn incomplete_list_note(of: &v1::EdgeSessions) -> Option<String> {
     match (of.problem.as_str(), of.omitted_sessions) {
         ("", 0) => None,
         ("", more) => Some(format!(
@@ -91,14 +93,14 @@ fn edge_row(of: &v1::EdgeSessions) -> Value {
     })
 }
 
-fn who(session: &v1::LiveSession) -> String {
+fn describe_principal(session: &v1::LiveSession) -> String {
     match session.on_behalf_of.first() {
         None => session.principal.clone(),
         Some(nearest) => format!("{} for {nearest}", session.principal),
     }
 }
 
-fn state(state: SessionState) -> &'static str {
+fn state_label(state: SessionState) -> &'static str {
     match state {
         SessionState::Unspecified => "busy",
         SessionState::Idle => "idle",
@@ -111,21 +113,21 @@ fn state(state: SessionState) -> &'static str {
     }
 }
 
-fn row(edge: &str, session: &v1::LiveSession, now: i64) -> Value {
-    let state = state(session.state());
+fn session_row(edge: &str, session: &v1::LiveSession, now: i64) -> Value {
+    let state = state_label(session.state());
     let mut shown_state = state.to_owned();
     if !session.approval.is_empty() {
         shown_state = format!("{shown_state} by {}", session.approval);
     }
     if session.since_micros != 0 {
-        shown_state = format!("{shown_state} for {}", age(session.since_micros, now));
+        shown_state = format!("{shown_state} for {}", format_elapsed(session.since_micros, now));
     }
     json!({
         "session": session.session, "edge": edge, "principal": session.principal,
-        "on_behalf_of": session.on_behalf_of, "who": who(session), "database": session.database,
+        "on_behalf_of": session.on_behalf_of, "who": describe_principal(session), "database": session.database,
         "client": session.client_address, "application_name": session.application_name,
-        "opened_at": moment(session.opened_at_micros), "age": age(session.opened_at_micros, now),
-        "state": state, "shown_state": shown_state, "since": moment(session.since_micros),
+        "opened_at": format_time(session.opened_at_micros), "age": format_elapsed(session.opened_at_micros, now),
+        "state": state, "shown_state": shown_state, "since": format_time(session.since_micros),
         "approval": session.approval, "statements": session.statements,
         "statement_text": session.statement_text,
     })
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_says_who_for_whom_and_since_when() {
+    fn a_session_row_shows_the_delegator_state_and_duration() {
         let mut session = v1::LiveSession {
             session: "s-1".into(),
             principal: "agent:copilot".into(),
@@ -146,23 +148,23 @@ mod tests {
             ..v1::LiveSession::default()
         };
         session.set_state(SessionState::Held);
-        let held = row("edge-1", &session, 9_000_000);
+        let held = session_row("edge-1", &session, 9_000_000);
         assert_eq!(held["who"], "agent:copilot for user:dana");
         assert_eq!(held["shown_state"], "held by apr-7 for 4 s");
         assert_eq!(held["state"], "held");
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn an_incomplete_session_list_gets_a_note() {
         let of = |problem: &str, left_off| v1::EdgeSessions {
             edge: "edge-1".into(),
             problem: problem.into(),
             omitted_sessions: left_off,
             sessions: Vec::new(),
         };
-        assert_eq!(note(&of("", 0)), None);
-        let silent = note(&of("did not answer within 2000 ms", 0)).expect("a note");
+        assert_eq!(incomplete_list_note(&of("", 0)), None);
+        let silent = incomplete_list_note(&of("did not answer within 2000 ms", 0)).expect("a note");
         assert!(silent.starts_with("edge-1 did not answer within 2000 ms"), "{silent}");
-        assert!(note(&of("", 4)).expect("a note").contains("4 more"), "left off");
+        assert!(incomplete_list_note(&of("", 4)).expect("a note").contains("4 more"), "left off");
     }
 }

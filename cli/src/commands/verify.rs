@@ -22,24 +22,25 @@ pub(crate) fn run(
     use writ_lake_store::{checkpoints, verify};
     use writ_model::Timestamp;
 
-    use crate::output::{ProgressReporter, now_micros, sentence};
+    use crate::output::{ProgressReporter, now_micros, print_result};
 
-    let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
+    let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::other(e.to_string()));
     let kept = kept.iter().map(read).collect::<Result<Vec<_>>>()?;
     let own_key = key.is_none();
     let said = ProgressReporter::new();
-    let copy = copy_of_bucket(dir, &|done, all| said.say("copied file", done, all))?;
+    let copy = download_if_bucket(dir, &|done, all| said.report("copied file", done, all))?;
     let dir = copy.as_ref().map_or(dir, |(copy, _)| copy.path());
     let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
-    let key = keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::no(e.to_string()))?;
+    let key =
+        keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::other(e.to_string()))?;
     let tables = dir.join(TABLES_DIRECTORY);
     let tables = if tables.is_dir() { tables } else { dir.to_owned() };
-    let progress = |done, all| said.say("verified up to record", done, all);
+    let progress = |done, all| said.report("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent =
         verify::VerifyOptions { external: &kept, since: days.map(ago), progress: &progress };
     let mut report = writ_audit_lake::verify::verify_with(&tables, &[key], extent)
-        .map_err(|e| Failure::no(e.to_string()))?;
+        .map_err(|e| Failure::other(e.to_string()))?;
     report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));
     let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     let json = serde_json::json!({
@@ -64,14 +65,14 @@ pub(crate) fn run(
             "\nThe key was read from the lake itself; use --key FILE to verify against a key that you trust.",
         );
     }
-    sentence(settings.format, &text, &json);
+    print_result(settings.format, &text, &json);
     Ok(if report.is_intact() { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// If `dir` is a bucket URL, downloads the bucket into a temporary directory. Returns that
 /// directory and the findings about unsigned content.
 #[cfg(feature = "lake")]
-fn copy_of_bucket(
+fn download_if_bucket(
     dir: &Path,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Option<(tempfile::TempDir, Vec<writ_audit_lake::verify::Finding>)>> {
@@ -83,9 +84,10 @@ fn copy_of_bucket(
     let private = std::fs::Permissions::from_mode(0o700);
     let copy = tempfile::Builder::new().prefix("writ-verify-").permissions(private).tempdir();
     let copy = copy.map_err(|e| {
-        Failure::no(format!("could not create a temporary directory: {e}; set TMPDIR"))
+        Failure::other(format!("could not create a temporary directory: {e}; set TMPDIR"))
     })?;
-    let unsigned = fetch(&bucket, copy.path(), progress).map_err(|e| Failure::no(e.to_string()))?;
+    let unsigned =
+        fetch(&bucket, copy.path(), progress).map_err(|e| Failure::other(e.to_string()))?;
     Ok(Some((copy, unsigned)))
 }
 

@@ -13,7 +13,7 @@ use super::postgres::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::state_files::{DevSettings, SECRETS};
 use crate::client::{AdminClient, submit};
 use crate::commands::environments::default_environment;
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
@@ -64,16 +64,16 @@ pub(super) async fn run(
     dir: &Path,
     choices: &DevSettings,
 ) -> Result<String> {
-    let database = database(dir, choices).await?;
+    let database = database_entry(dir, choices).await?;
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
-        ensure(admin, default_environment(ENVIRONMENT)).await?;
+        submit_ignoring_conflict(admin, default_environment(ENVIRONMENT)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLES {
         if people.iter().all(|p| p.id != sample.id) {
-            submit(admin, add(sample)).await?;
+            submit(admin, add_principal_command(sample)).await?;
         }
     }
     // A different --port-base changes the database's address.
@@ -103,14 +103,18 @@ pub(super) async fn run(
         let add = v1::Command {
             command: Some(Command::AddDatabase(v1::AddDatabase { database: wanted })),
         };
-        super::sample_logins::approved(dir, async |admin| admin.submit(add.clone()).await).await?;
+        super::sample_logins::call_and_approve(dir, async |admin| admin.submit(add.clone()).await)
+            .await?;
     }
     Ok(name)
 }
 
 /// Submits a command that an interrupted run may have submitted already, and ignores the resulting
 /// conflict.
-pub(super) async fn ensure(admin: &mut AdminClient, command: Command) -> Result<()> {
+pub(super) async fn submit_ignoring_conflict(
+    admin: &mut AdminClient,
+    command: Command,
+) -> Result<()> {
     match admin.submit(v1::Command { command: Some(command) }).await {
         Ok(_) => Ok(()),
         Err(status)
@@ -125,7 +129,7 @@ pub(super) async fn ensure(admin: &mut AdminClient, command: Command) -> Result<
     }
 }
 
-pub(super) fn add(sample: &SamplePrincipal) -> Command {
+pub(super) fn add_principal_command(sample: &SamplePrincipal) -> Command {
     let principal = v1::Principal {
         id: sample.id.to_owned(),
         display_name: sample.display_name.to_owned(),
@@ -138,14 +142,14 @@ pub(super) fn add(sample: &SamplePrincipal) -> Command {
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
+async fn database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     let (target, password_file, tls) = match &choices.database_url {
         None => {
             let postgres = PrivatePostgres::new(dir, choices);
-            (postgres.direct()?, postgres.password_file(), v1::UpstreamTls::Disable)
+            (postgres.direct_target()?, postgres.password_file(), v1::UpstreamTls::Disable)
         }
         Some(url) => {
-            let (target, tls) = theirs(url)?;
+            let (target, tls) = parse_external_url(url)?;
             let tls = match tls {
                 Some(tls) => tls,
                 None if offers_tls(&target).await? => v1::UpstreamTls::Require,
@@ -161,7 +165,8 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     };
     // Roles are created only in the private PostgreSQL.
     let [restricted, writer] = [RESTRICTED_ROLE, WRITER_ROLE].map(|role| {
-        let credential = Some(in_file(&PrivatePostgres::new(dir, choices).password_file_of(role)));
+        let credential =
+            Some(in_file(&PrivatePostgres::new(dir, choices).role_password_file(role)));
         choices
             .database_url
             .is_none()
@@ -194,7 +199,7 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
 
 /// Parses the libpq URL of an external database into a target and a TLS mode. The mode is `None` if
 /// the URL leaves it to the server. Fails for a mode that the edge could only weaken.
-pub(super) fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
+pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
     let mut url = url::Url::parse(url).map_err(|_| {
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
@@ -225,8 +230,8 @@ pub(super) fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
     };
     url.set_query(Some("sslmode=disable"));
     let root = root.filter(|root| root != "system" && tls != Some(v1::UpstreamTls::Disable));
-    let ca =
-        root.map(|root| std::path::absolute(&root).map_err(|error| file(root.as_ref(), error)));
+    let ca = root
+        .map(|root| std::path::absolute(&root).map_err(|error| file_error(root.as_ref(), error)));
     Ok((PgTarget { ca: ca.transpose()?, ..PgTarget::parse(url.as_str())? }, tls))
 }
 
@@ -240,7 +245,7 @@ async fn offers_tls(PgTarget { host, port, .. }: &PgTarget) -> Result<bool> {
     let answer =
         tokio::time::timeout(PROBE_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
     answer.map(|answer| answer == b'S').map_err(|error| {
-        Failure::no(format!(
+        Failure::other(format!(
             "the database at {host}:{port} cannot be reached: {error}; check --database-url"
         ))
     })
@@ -248,7 +253,7 @@ async fn offers_tls(PgTarget { host, port, .. }: &PgTarget) -> Result<bool> {
 
 /// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
 /// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
-pub(super) async fn join_token(
+pub(super) async fn join_token_if_needed(
     (admin, dir): (&mut AdminClient, &Path),
     kind: v1::NodeKind,
     name: &str,
@@ -268,7 +273,7 @@ pub(super) async fn join_token(
         replaces: if is_enrolled { name.to_owned() } else { String::new() },
     };
     Ok(Some(
-        super::sample_logins::approved(dir, async |admin| {
+        super::sample_logins::call_and_approve(dir, async |admin| {
             admin.issue_join_token(request.clone()).await
         })
         .await?
@@ -281,9 +286,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_which_tls_it_wants() {
-        let tls =
-            |query: &str| theirs(&format!("postgresql://u:p@h:1/d{query}")).map(|(_, tls)| tls);
+    fn sslmode_in_a_url_selects_the_tls_mode_and_is_never_weakened() {
+        let tls = |query: &str| {
+            parse_external_url(&format!("postgresql://u:p@h:1/d{query}")).map(|(_, tls)| tls)
+        };
         for query in ["", "?sslmode=prefer", "?sslmode=allow"] {
             assert_eq!(tls(query).expect("a URL"), None, "the server decides");
         }
@@ -297,16 +303,17 @@ mod tests {
         for query in ["?sslmode=verify-ca", "?sslmode=require&sslrootcert=system", "?sslmode=on"] {
             assert!(tls(query).is_err(), "{query} must not be weakened");
         }
-        let private_ca = theirs("postgresql://u:p@h:1/d?sslmode=verify-full&sslrootcert=/ca.pem");
+        let private_ca =
+            parse_external_url("postgresql://u:p@h:1/d?sslmode=verify-full&sslrootcert=/ca.pem");
         assert_eq!(private_ca.expect("a URL").0.ca, Some("/ca.pem".into()));
-        assert!(theirs("nonsense").is_err());
+        assert!(parse_external_url("nonsense").is_err());
     }
 
     #[tokio::test]
     async fn prefer_uses_tls_if_the_server_offers_it() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("postgresql://u:p@{}/d", listener.local_addr().expect("an address"));
-        let (target, _) = theirs(&url).expect("a URL");
+        let (target, _) = parse_external_url(&url).expect("a URL");
         for (answer, expected) in [(b'S', true), (b'N', false)] {
             let serve = async {
                 let (mut client, _) = listener.accept().await.expect("a client");

@@ -12,7 +12,7 @@ use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample};
 use super::{env, launch, ready, sample_logins};
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::pg_client::{self, PgTarget};
 
 /// A client that runs random statements. `{}` in a statement stands for an id from 1 to 100.
@@ -118,20 +118,22 @@ const RETRY_MS: u64 = 5_000;
 
 /// Starts the process in the background, and returns its id.
 pub(super) fn spawn(dir: &Path) -> Result<u32> {
-    let program = std::env::current_exe().map_err(|error| file(Path::new("writ"), error))?;
+    let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let mut command = Command::new(program);
     command.args(["dev", "demo-traffic", "--data-dir"]).arg(dir);
-    launch::detached(&mut command, &dir.join("log/demo.log"))?;
-    Ok(command.spawn().map_err(|error| file(Path::new("writ"), error))?.id())
+    launch::detach_from_terminal(&mut command, &dir.join("log/demo.log"))?;
+    Ok(command.spawn().map_err(|error| file_error(Path::new("writ"), error))?.id())
 }
 
 /// Generates traffic until `writ dev` stops.
 pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
-    let user = |role: &str| PgTarget::parse(&env::read(dir, &format!("WRIT_URL_{role}"))?);
-    let developer = ready::until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
-    let (mut admin, dir): (_, Arc<Path>) = (sample_logins::admin(dir).await?, dir.into());
+    let user = |role: &str| PgTarget::parse(&env::read_variable(dir, &format!("WRIT_URL_{role}"))?);
+    let developer =
+        ready::poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
+    let (mut admin, dir): (_, Arc<Path>) = (sample_logins::admin_client(dir).await?, dir.into());
     for service in &SERVICES {
-        bootstrap::ensure(&mut admin, bootstrap::add(service)).await?;
+        bootstrap::submit_ignoring_conflict(&mut admin, bootstrap::add_principal_command(service))
+            .await?;
     }
     for client in &CLIENTS {
         let target = match client.role.contains(':') {
@@ -139,7 +141,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
             true => {
                 let (principal, audience) = (client.role.to_owned(), format!("edge/{ENVIRONMENT}"));
                 let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
-                let password = sample_logins::approved(&dir, async |admin| {
+                let password = sample_logins::call_and_approve(&dir, async |admin| {
                     admin.issue_token(request.clone()).await
                 })
                 .await?
@@ -148,21 +150,21 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
                 PgTarget { user, password, ..developer.clone() }
             }
         };
-        tokio::spawn(repeat(RETRY_MS, move || query(client, target.clone())));
+        tokio::spawn(repeat(RETRY_MS, move || run_random_statements(client, target.clone())));
     }
     for (sql, verdict) in HELD {
         let (dir, target) = (Arc::clone(&dir), developer.clone());
         tokio::spawn(repeat(HOLD_PAUSE_MS, move || {
-            hold(Arc::clone(&dir), target.clone(), sql, verdict)
+            run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
         }));
     }
     while dir.join("dev.env").exists() {
-        pause(RETRY_MS).await;
+        sleep_with_jitter(RETRY_MS).await;
     }
     Ok(CommandOutcome::Done)
 }
 
-async fn pause(average_ms: u64) {
+async fn sleep_with_jitter(average_ms: u64) {
     tokio::time::sleep(Duration::from_millis(rand::random_range(
         average_ms / 4..average_ms * 7 / 4,
     )))
@@ -174,27 +176,33 @@ async fn repeat<F: Future<Output = Result<()>>>(pause_ms: u64, work: impl Fn() -
         if let Err(failure) = work().await {
             eprintln!("{failure}");
         }
-        pause(pause_ms).await;
+        sleep_with_jitter(pause_ms).await;
     }
 }
 
-async fn query(client: &DemoClient, target: PgTarget) -> Result<()> {
-    let session = pg_client::connect_as(&target, PeerRole::Edge, client.application).await?;
+async fn run_random_statements(client: &DemoClient, target: PgTarget) -> Result<()> {
+    let session =
+        pg_client::connect_with_app_name(&target, PeerRole::Edge, client.application).await?;
     while !session.is_closed() {
         let statement = client.statements.choose(&mut rand::rng()).copied().unwrap_or_default();
         let sql = statement.replace("{}", &rand::random_range(1..=100).to_string());
         // Some statements are meant to be refused.
         let _ = session.simple_query(&sql).await;
-        pause(client.pause_ms).await;
+        sleep_with_jitter(client.pause_ms).await;
     }
-    Err(Failure::no(format!("the session of {} ended", target.user)))
+    Err(Failure::other(format!("the session of {} ended", target.user)))
 }
 
-async fn hold(dir: Arc<Path>, target: PgTarget, sql: &str, verdict: Option<bool>) -> Result<()> {
-    let session = pg_client::connect_as(&target, PeerRole::Edge, "psql").await?;
+async fn run_held_statement(
+    dir: Arc<Path>,
+    target: PgTarget,
+    sql: &str,
+    verdict: Option<bool>,
+) -> Result<()> {
+    let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "psql").await?;
     let decide = async {
         let Some(approve) = verdict else { return Ok(()) };
-        pause(DECISION_MS).await;
+        sleep_with_jitter(DECISION_MS).await;
         let (mut dba, _) = sample_logins::log_in(&dir, APPROVER).await?;
         let pending =
             dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner().approvals;

@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use crate::args::Plane;
-use crate::failure::{Result, file};
+use crate::failure::{Result, file_error};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// Returns the name of the variable that holds a plane's process ID.
-pub(super) fn pid_name(plane: Plane) -> &'static str {
+pub(super) fn pid_variable_name(plane: Plane) -> &'static str {
     match plane {
         Plane::ControlPlane => "WRIT_PID_CONTROL_PLANE",
         Plane::Edge => "WRIT_PID_EDGE",
@@ -31,22 +31,22 @@ impl EnvFile {
 
     /// Writes the file atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        let line = |(name, value): &(String, String)| format!("{name}={}\n", quote(value));
-        replace(dir, &self.lines.iter().map(line).collect::<String>())
+        let line = |(name, value): &(String, String)| format!("{name}={}\n", shell_quote(value));
+        write_env_file(dir, &self.lines.iter().map(line).collect::<String>())
     }
 }
 
-fn replace(dir: &Path, text: &str) -> Result<()> {
+fn write_env_file(dir: &Path, text: &str) -> Result<()> {
     write_private(&dir.join("dev.env"), text)
 }
 
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
 /// password there, which keeps them out of the process list.
 pub(super) fn write_services(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
-    write_private(path, &services.iter().map(service).collect::<String>())
+    write_private(path, &services.iter().map(format_service_entry).collect::<String>())
 }
 
-fn service((name, target): &(String, PgTarget)) -> String {
+fn format_service_entry((name, target): &(String, PgTarget)) -> String {
     let PgTarget { host, port, user, password, dbname, ca } = target;
     let tls = match ca {
         Some(ca) => format!("sslmode=verify-full\nsslrootcert={}\n", ca.display()),
@@ -58,31 +58,31 @@ fn service((name, target): &(String, PgTarget)) -> String {
 }
 
 /// Returns a variable of an existing file. Its value must not contain a quote.
-pub(super) fn read(dir: &Path, name: &str) -> Result<String> {
+pub(super) fn read_variable(dir: &Path, name: &str) -> Result<String> {
     let path = dir.join("dev.env");
-    let text = std::fs::read_to_string(&path).map_err(|error| file(&path, error))?;
+    let text = std::fs::read_to_string(&path).map_err(|error| file_error(&path, error))?;
     let value = text
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''));
-    value.map(str::to_owned).ok_or_else(|| file(&path, format!("{name} is missing")))
+    value.map(str::to_owned).ok_or_else(|| file_error(&path, format!("{name} is missing")))
 }
 
 /// Changes one variable of an existing file.
-pub(super) fn update(dir: &Path, name: &str, value: &str) -> Result<()> {
+pub(super) fn update_variable(dir: &Path, name: &str, value: &str) -> Result<()> {
     let path = dir.join("dev.env");
-    let text = std::fs::read_to_string(&path).map_err(|error| file(&path, error))?;
-    replace(dir, &updated(&text, name, value))
+    let text = std::fs::read_to_string(&path).map_err(|error| file_error(&path, error))?;
+    write_env_file(dir, &replace_variable(&text, name, value))
 }
 
-fn updated(text: &str, name: &str, value: &str) -> String {
+fn replace_variable(text: &str, name: &str, value: &str) -> String {
     let is_other = |line: &&str| line.split('=').next() != Some(name);
     let mut lines: Vec<String> = text.lines().filter(is_other).map(str::to_owned).collect();
-    lines.push(format!("{name}={}", quote(value)));
+    lines.push(format!("{name}={}", shell_quote(value)));
     lines.join("\n") + "\n"
 }
 
 /// Quotes `value` for a POSIX shell.
-fn quote(value: &str) -> String {
+fn shell_quote(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
 
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_back_what_was_written() {
+    fn special_characters_survive_sourcing_the_env_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let value = r#"a'b $HOME `x` "q" & ; \"#;
         let mut env = EnvFile::default();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn one_variable_changes_alone() {
-        assert_eq!(updated("A='1'\nAB='2'\n", "A", "3"), "AB='2'\nA='3'\n");
+    fn updating_a_variable_leaves_the_others_unchanged() {
+        assert_eq!(replace_variable("A='1'\nAB='2'\n", "A", "3"), "AB='2'\nA='3'\n");
     }
 }

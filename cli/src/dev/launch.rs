@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::postgres::PrivatePostgres;
-use super::state_files::{RunFile, choices};
-use super::{env, process, progress, state_files};
+use super::state_files::{RunFile, load_settings};
+use super::{env, print_progress, process, state_files};
 use crate::args::Plane;
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::planes::{self, RunningPlane};
 
 /// A plane's configuration file.
@@ -36,7 +36,7 @@ impl StartedPlanes {
 
     /// Starts a plane from its configuration file.
     pub(super) async fn start(&mut self, dir: &Path, plane: Plane) -> Result<()> {
-        progress(&format!("{}: starting", plane.name()));
+        print_progress(&format!("{}: starting", plane.name()));
         match self {
             Self::InProcess(running) => {
                 running.push(planes::start(plane, &config_path(dir, plane)).await?);
@@ -47,20 +47,20 @@ impl StartedPlanes {
     }
 
     /// Fails if a child process has exited.
-    pub(super) fn check(&mut self, dir: &Path) -> Result<()> {
+    pub(super) fn check_running(&mut self, dir: &Path) -> Result<()> {
         let Self::Separate(children) = self else { return Ok(()) };
-        children.iter_mut().try_for_each(|(plane, child)| check_child(dir, *plane, child))
+        children.iter_mut().try_for_each(|(plane, child)| check_child_running(dir, *plane, child))
     }
 
     /// Returns the process IDs to store in `run.toml`.
-    pub(super) fn run_file(&self, detach: bool) -> RunFile {
+    pub(super) fn to_run_file(&self, detach: bool) -> RunFile {
         let mut run = RunFile::default();
         match self {
             Self::InProcess(_) => run.supervisor = Some(std::process::id()),
             Self::Separate(children) => {
                 run.supervisor = (!detach).then(std::process::id);
                 for (plane, child) in children {
-                    *run.plane(*plane) = Some(child.id());
+                    *run.pid_mut(*plane) = Some(child.id());
                 }
             }
         }
@@ -78,7 +78,7 @@ impl StartedPlanes {
             }
             Self::Separate(mut children) => {
                 for (_, child) in children.iter_mut().rev() {
-                    process::end(child.id(), dir);
+                    process::terminate(child.id(), dir);
                     let _ = child.wait();
                 }
             }
@@ -88,18 +88,18 @@ impl StartedPlanes {
 
 /// Starts a plane as a child process that is detached from the terminal.
 fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
-    let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
+    let program = std::env::current_exe().map_err(|e| file_error(Path::new("writ"), e))?;
     let mut command = Command::new(program);
     command.arg(plane.name()).arg("--config").arg(config_path(dir, plane));
-    detached(&mut command, &log_path(dir, plane))?;
+    detach_from_terminal(&mut command, &log_path(dir, plane))?;
     command
         .spawn()
-        .map_err(|error| Failure::no(format!("could not start {}: {error}", plane.name())))
+        .map_err(|error| Failure::other(format!("could not start {}: {error}", plane.name())))
 }
 
 /// Detaches a command from the terminal: it gets its own process group, no input, and writes its
 /// output to `log`.
-pub(super) fn detached(command: &mut Command, log: &Path) -> Result<()> {
+pub(super) fn detach_from_terminal(command: &mut Command, log: &Path) -> Result<()> {
     let open = || -> std::io::Result<(File, File)> {
         if let Some(parent) = log.parent() {
             std::fs::create_dir_all(parent)?;
@@ -107,32 +107,32 @@ pub(super) fn detached(command: &mut Command, log: &Path) -> Result<()> {
         let out = File::options().create(true).append(true).open(log)?;
         Ok((out.try_clone()?, out))
     };
-    let (out, err) = open().map_err(|error| file(log, error))?;
+    let (out, err) = open().map_err(|error| file_error(log, error))?;
     command.process_group(0).stdin(Stdio::null()).stdout(out).stderr(err);
     Ok(())
 }
 
-fn check_child(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
+fn check_child_running(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
     match child.try_wait() {
         Ok(None) => Ok(()),
-        _ => Err(ended(plane.name(), &log_path(dir, plane))),
+        _ => Err(early_exit_error(plane.name(), &log_path(dir, plane))),
     }
 }
 
 /// Returns the error for a process that exited during startup, with the last line of its log.
-pub(super) fn ended(what: &str, log: &Path) -> Failure {
+pub(super) fn early_exit_error(what: &str, log: &Path) -> Failure {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
-    Failure::no(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
+    Failure::other(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
 }
 
 /// Runs `writ dev stop`.
 pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
-    let choices = choices(dir)?;
+    let choices = load_settings(dir)?;
     let run = RunFile::load(dir)?.unwrap_or_default();
-    let running: Vec<u32> = run.pids().filter(|pid| process::alive(*pid, dir)).collect();
+    let running: Vec<u32> = run.pids().filter(|pid| process::is_running_in(*pid, dir)).collect();
     for pid in &running {
-        process::end(*pid, dir);
+        process::terminate(*pid, dir);
     }
     PrivatePostgres::new(dir, &choices).stop()?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
@@ -146,24 +146,24 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
 
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
 pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
-    let choices = state_files::choices(dir)?;
-    let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running(dir))?;
-    let Some(old) = *run.plane(plane) else {
+    let choices = state_files::load_settings(dir)?;
+    let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running_error(dir))?;
+    let Some(old) = *run.pid_mut(plane) else {
         return Err(Failure::usage(format!(
             "{} is not running as a separate process; start with `writ dev --separate`",
             plane.name()
         )));
     };
-    if process::alive(old, dir) {
+    if process::is_running_in(old, dir) {
         println!("{} is already running as process {old}", plane.name());
         return Ok(CommandOutcome::Done);
     }
     let mut child = spawn(dir, plane)?;
-    *run.plane(plane) = Some(child.id());
+    *run.pid_mut(plane) = Some(child.id());
     run.save(dir)?;
-    env::update(dir, env::pid_name(plane), &child.id().to_string())?;
-    let check = || check_child(dir, plane, &mut child);
-    super::ready::restarted(dir, &choices, plane, check).await?;
+    env::update_variable(dir, env::pid_variable_name(plane), &child.id().to_string())?;
+    let check = || check_child_running(dir, plane, &mut child);
+    super::ready::wait_for_restart(dir, &choices, plane, check).await?;
     println!("{} was restarted as process {}", plane.name(), child.id());
     Ok(CommandOutcome::Done)
 }

@@ -16,32 +16,32 @@ mod state_files;
 use std::path::{Path, PathBuf};
 
 use crate::args::{DevArgs, DevCommand};
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 
 /// Runs `writ dev` or one of its subcommands.
 pub(crate) async fn run(dev: DevArgs) -> Result<CommandOutcome> {
     match dev.command {
         None => start::run(&dev.start).await,
-        Some(DevCommand::Stop(dir)) => launch::stop(&absolute(&dir.data_dir)?),
-        Some(DevCommand::DemoTraffic(dir)) => demo::run(&absolute(&dir.data_dir)?).await,
+        Some(DevCommand::Stop(dir)) => launch::stop(&absolute_path(&dir.data_dir)?),
+        Some(DevCommand::DemoTraffic(dir)) => demo::run(&absolute_path(&dir.data_dir)?).await,
         Some(DevCommand::Start { plane, dir }) => {
-            launch::restart(&absolute(&dir.data_dir)?, plane).await
+            launch::restart(&absolute_path(&dir.data_dir)?, plane).await
         }
     }
 }
 
-fn absolute(path: &Path) -> Result<PathBuf> {
-    std::path::absolute(path).map_err(|error| file(path, error))
+fn absolute_path(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|error| file_error(path, error))
 }
 
 /// Prints a progress line on standard error.
-fn progress(text: &str) {
+fn print_progress(text: &str) {
     eprintln!("  · {text}");
 }
 
 /// Returns the error for a directory in which `writ dev` is not running.
-fn not_running(dir: &Path) -> Failure {
-    Failure::no(format!(
+fn not_running_error(dir: &Path) -> Failure {
+    Failure::other(format!(
         "nothing is running in {}; start it with `writ dev --data-dir {}`",
         dir.display(),
         dir.display()

@@ -9,10 +9,10 @@ use writ_proto::v1;
 use writ_proto::v1::federation_setting::Kind;
 
 use super::state_files::{DevSettings, SECRETS};
-use super::{launch, progress, ready, sample_logins};
-use crate::commands::identity_providers::{add, scim_token};
+use super::{launch, print_progress, ready, sample_logins};
+use crate::commands::identity_providers::{add_trust_change, scim_token_trust};
 use crate::failure::{Failure, Result};
-use crate::settings::{secret_file, write_private};
+use crate::settings::{read_or_create_secret, write_private};
 
 /// The last major version that runs on Debian 12's Node.js.
 const PACKAGE: &str = "oidc-provider@8.8.1";
@@ -29,54 +29,54 @@ const MAPPINGS: [(&str, &str); 5] = [
     ("Analytics", "analysts"),
 ];
 
-fn home(dir: &Path) -> PathBuf {
+fn provider_dir(dir: &Path) -> PathBuf {
     dir.join("oidc")
 }
 
 /// Returns the provider's issuer URL.
-pub(super) fn issuer(choices: &DevSettings) -> String {
-    format!("http://{}", choices.identity_provider())
+pub(super) fn issuer_url(choices: &DevSettings) -> String {
+    format!("http://{}", choices.oidc_addr())
 }
 
 /// Returns the provider's SCIM token.
 pub(super) fn scim_secret(dir: &Path) -> Result<String> {
-    secret_file(&dir.join(SECRETS).join("scim.token"))
+    read_or_create_secret(&dir.join(SECRETS).join("scim.token"))
 }
 
 /// Installs the provider unless it is installed. An edited `users.json` is kept.
 pub(super) fn install(dir: &Path) -> Result<()> {
-    let home = home(dir);
+    let home = provider_dir(dir);
     write_private(&home.join("provider.mjs"), SCRIPT)?;
     // `users.json` is written last, so it also marks a complete installation.
     if home.join("users.json").exists() {
         return Ok(());
     }
-    progress(&format!("identity provider: installing {PACKAGE}"));
+    print_progress(&format!("identity provider: installing {PACKAGE}"));
     let mut npm = Command::new("npm");
     npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", PACKAGE, "--prefix"]);
-    let output = npm.arg(&home).output().map_err(|error| no_node(&error))?;
+    let output = npm.arg(&home).output().map_err(|error| nodejs_start_error(&error))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stderr);
-        return Err(Failure::no(format!("could not install {PACKAGE}: {reason}")));
+        return Err(Failure::other(format!("could not install {PACKAGE}: {reason}")));
     }
     write_private(&home.join("users.json"), USERS)
 }
 
-fn no_node(error: &std::io::Error) -> Failure {
-    Failure::no(format!(
+fn nodejs_start_error(error: &std::io::Error) -> Failure {
+    Failure::other(format!(
         "--oidc needs Node.js and npm ({error}); on Debian, install nodejs and npm"
     ))
 }
 
 /// Starts the provider in the background.
 pub(super) fn spawn(dir: &Path, choices: &DevSettings) -> Result<Child> {
-    progress("identity provider: starting");
+    print_progress("identity provider: starting");
     let mut node = Command::new("node");
     // `writ dev stop` recognizes its processes by this prefix and by a path in `dir`.
-    node.arg0("writ-dev-oidc").arg(home(dir).join("provider.mjs")).arg(issuer(choices));
-    node.arg(format!("http://{}/login/callback", choices.console()));
-    launch::detached(&mut node, &log_path(dir))?;
-    node.spawn().map_err(|error| no_node(&error))
+    node.arg0("writ-dev-oidc").arg(provider_dir(dir).join("provider.mjs")).arg(issuer_url(choices));
+    node.arg(format!("http://{}/login/callback", choices.console_addr()));
+    launch::detach_from_terminal(&mut node, &log_path(dir))?;
+    node.spawn().map_err(|error| nodejs_start_error(&error))
 }
 
 fn log_path(dir: &Path) -> PathBuf {
@@ -87,16 +87,16 @@ fn log_path(dir: &Path) -> PathBuf {
 pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Child) -> Result<()> {
     let alive = || match process.try_wait() {
         Ok(None) => Ok(()),
-        _ => Err(launch::ended("the identity provider", &log_path(dir))),
+        _ => Err(launch::early_exit_error("the identity provider", &log_path(dir))),
     };
     let listens = || async {
-        let connected = tokio::net::TcpStream::connect(choices.identity_provider()).await;
-        connected.map_err(|error| Failure::no(error.to_string()))
+        let connected = tokio::net::TcpStream::connect(choices.oidc_addr()).await;
+        connected.map_err(|error| Failure::other(error.to_string()))
     };
-    ready::until("the identity provider", alive, listens).await?;
+    ready::poll_until("the identity provider", alive, listens).await?;
     let provider = Kind::Provider(v1::IdentityProvider {
         name: NAME.to_owned(),
-        issuer: Some(v1::TokenIssuer { url: issuer(choices), ca_pem: String::new() }),
+        issuer: Some(v1::TokenIssuer { url: issuer_url(choices), ca_pem: String::new() }),
         client_id: "writ".to_owned(),
         ..v1::IdentityProvider::default()
     });
@@ -105,12 +105,15 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         Kind::Mapping(v1::GroupMapping { provider: NAME.to_owned(), provider_group, group })
     });
 
-    for trust in
-        [provider, scim_token(NAME.to_owned(), &scim_secret(dir)?)].into_iter().chain(mappings)
+    for trust in [provider, scim_token_trust(NAME.to_owned(), &scim_secret(dir)?)]
+        .into_iter()
+        .chain(mappings)
     {
-        let request = v1::FederationChange { change: Some(add(trust)) };
-        sample_logins::approved(dir, async |admin| admin.change_trust(request.clone()).await)
-            .await?;
+        let request = v1::FederationChange { change: Some(add_trust_change(trust)) };
+        sample_logins::call_and_approve(dir, async |admin| {
+            admin.change_trust(request.clone()).await
+        })
+        .await?;
     }
     Ok(())
 }

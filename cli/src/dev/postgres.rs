@@ -7,12 +7,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::progress;
+use super::print_progress;
 use super::state_files::{DevSettings, SECRETS, check_port};
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 use crate::pg_client;
 use crate::pg_client::PgTarget;
-use crate::settings::secret_file;
+use crate::settings::read_or_create_secret;
 
 /// The database's superuser.
 const SUPERUSER: &str = "postgres";
@@ -38,20 +38,20 @@ struct OsAccount {
 }
 
 /// Returns the user to run PostgreSQL as, or `None` for the current user.
-fn account() -> Result<Option<OsAccount>> {
+fn postgres_os_account() -> Result<Option<OsAccount>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
-    let users =
-        std::fs::read_to_string("/etc/passwd").map_err(|e| file(Path::new("/etc/passwd"), e))?;
+    let users = std::fs::read_to_string("/etc/passwd")
+        .map_err(|e| file_error(Path::new("/etc/passwd"), e))?;
     UNPRIVILEGED.iter().find_map(|name| find_account(&users, name)).map(Some).ok_or_else(|| {
-        Failure::no("PostgreSQL cannot run as root, and neither the user postgres nor the user nobody exists; run as another user")
+        Failure::other("PostgreSQL cannot run as root, and neither the user postgres nor the user nobody exists; run as another user")
     })
 }
 
 /// Returns true if the private PostgreSQL runs as a different user than this process.
-pub(super) fn runs_as_another() -> Result<bool> {
-    Ok(account()?.is_some())
+pub(super) fn runs_as_other_user() -> Result<bool> {
+    Ok(postgres_os_account()?.is_some())
 }
 
 fn find_account(users: &str, name: &str) -> Option<OsAccount> {
@@ -63,8 +63,8 @@ fn find_account(users: &str, name: &str) -> Option<OsAccount> {
 /// Returns PostgreSQL's data directory. It is inside `dir`, unless PostgreSQL's user cannot
 /// traverse that path (as with root's home directory).
 pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
-    let Some(account) = account()? else { return Ok(dir.join("postgres")) };
-    if dir.ancestors().all(|d| passable(d, account)) {
+    let Some(account) = postgres_os_account()? else { return Ok(dir.join("postgres")) };
+    if dir.ancestors().all(|d| can_traverse(d, account)) {
         return Ok(dir.join("postgres"));
     }
     let name: String = dir
@@ -75,7 +75,7 @@ pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
     Ok(Path::new("/var/lib").join(format!("writ-dev{name}")))
 }
 
-fn passable(dir: &Path, account: OsAccount) -> bool {
+fn can_traverse(dir: &Path, account: OsAccount) -> bool {
     // A directory that does not exist yet will be created with traverse permission.
     let Ok(meta) = std::fs::metadata(dir) else { return true };
     let needed = if meta.uid() == account.uid {
@@ -89,7 +89,7 @@ fn passable(dir: &Path, account: OsAccount) -> bool {
 }
 
 /// Returns the `bin` directory of the newest installed PostgreSQL version.
-fn programs() -> Result<PathBuf> {
+fn find_bin_dir() -> Result<PathBuf> {
     let mut found: Vec<(u32, PathBuf)> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -106,41 +106,41 @@ fn programs() -> Result<PathBuf> {
         std::env::split_paths(&path).find(|dir| dir.join("initdb").exists())
     };
     found.pop().map(|(_, bin)| bin).or_else(on_path).ok_or_else(|| {
-        Failure::no("PostgreSQL is not installed; run deploy/install-deps (Debian: apt install postgresql), or give --database-url")
+        Failure::other("PostgreSQL is not installed; run deploy/install-deps (Debian: apt install postgresql), or give --database-url")
     })
 }
 
-fn program(name: &str) -> Result<Command> {
-    let mut command = Command::new(programs()?.join(name));
+fn postgres_command(name: &str) -> Result<Command> {
+    let mut command = Command::new(find_bin_dir()?.join(name));
     command.stdin(Stdio::null()).current_dir("/").env("LC_ALL", "C.UTF-8");
-    if let Some(account) = account()? {
+    if let Some(account) = postgres_os_account()? {
         command.uid(account.uid).gid(account.gid);
     }
     Ok(command)
 }
 
 fn run(mut command: Command, what: &str) -> Result<()> {
-    let output = command.output().map_err(|error| Failure::no(format!("{what}: {error}")))?;
+    let output = command.output().map_err(|error| Failure::other(format!("{what}: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
     let said = [output.stderr, output.stdout].concat();
-    Err(Failure::no(format!("{what} failed: {}", String::from_utf8_lossy(&said).trim())))
+    Err(Failure::other(format!("{what} failed: {}", String::from_utf8_lossy(&said).trim())))
 }
 
 /// The private PostgreSQL server of one `writ dev` directory.
 pub(super) struct PrivatePostgres<'a> {
     dir: &'a Path,
-    choices: &'a DevSettings,
+    settings: &'a DevSettings,
 }
 
 impl<'a> PrivatePostgres<'a> {
     pub(super) fn new(dir: &'a Path, choices: &'a DevSettings) -> Self {
-        Self { dir, choices }
+        Self { dir, settings: choices }
     }
 
-    fn data(&self) -> PathBuf {
-        self.choices.postgres_dir.join("data")
+    fn pgdata_dir(&self) -> PathBuf {
+        self.settings.postgres_dir.join("data")
     }
 
     /// The file with the edge's password.
@@ -149,33 +149,33 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     /// The file with the password of the restricted role or the writer role.
-    pub(super) fn password_file_of(&self, role: &str) -> PathBuf {
+    pub(super) fn role_password_file(&self, role: &str) -> PathBuf {
         self.dir.join(SECRETS).join(format!("{role}.password"))
     }
 
     /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
     pub(super) async fn harden(&self, mut script: String) -> Result<()> {
-        let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
+        let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP)?).await?;
         for role in [RESTRICTED_ROLE, WRITER_ROLE] {
-            let password = secret_file(&self.password_file_of(role))?;
+            let password = read_or_create_secret(&self.role_password_file(role))?;
             script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));
         }
-        shop.batch_execute(&script).await.map_err(|e| sql(&e))
+        shop.batch_execute(&script).await.map_err(|e| sample_db_error(&e))
     }
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
-    pub(super) fn direct(&self) -> Result<PgTarget> {
-        self.target(APP_ROLE, &secret_file(&self.password_file())?, SHOP)
+    pub(super) fn direct_target(&self) -> Result<PgTarget> {
+        self.target(APP_ROLE, &read_or_create_secret(&self.password_file())?, SHOP)
     }
 
     fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
         let (user, password) = (user.to_owned(), password.to_owned());
-        Ok(PgTarget { user, password, ..self.superuser(dbname)? })
+        Ok(PgTarget { user, password, ..self.superuser_target(dbname)? })
     }
 
-    fn superuser(&self, dbname: &str) -> Result<PgTarget> {
-        let (address, dbname) = (self.choices.postgres(), dbname.to_owned());
-        if let Some(url) = &self.choices.sample_server {
+    fn superuser_target(&self, dbname: &str) -> Result<PgTarget> {
+        let (address, dbname) = (self.settings.postgres_addr(), dbname.to_owned());
+        if let Some(url) = &self.settings.sample_server {
             let without_tls =
                 format!("{}?sslmode=disable", url.split('?').next().unwrap_or_default());
             return Ok(PgTarget { dbname, ..PgTarget::parse(&without_tls)? });
@@ -184,7 +184,7 @@ impl<'a> PrivatePostgres<'a> {
             host: address.ip().to_string(),
             port: address.port(),
             user: SUPERUSER.to_owned(),
-            password: secret_file(&self.dir.join(SECRETS).join("postgres.password"))?,
+            password: read_or_create_secret(&self.dir.join(SECRETS).join("postgres.password"))?,
             dbname,
             ca: None,
         })
@@ -193,43 +193,50 @@ impl<'a> PrivatePostgres<'a> {
     /// Initializes the server, starts it and loads the sample data, skipping steps that are already
     /// done.
     pub(super) async fn start(&self) -> Result<()> {
-        if self.choices.sample_server.is_some() {
-            let server = self.superuser("postgres")?;
-            super::ready::until("the sample server", || Ok(()), || pg_client::plain(&server))
-                .await?;
-            return self.fill().await;
+        if self.settings.sample_server.is_some() {
+            let server = self.superuser_target("postgres")?;
+            super::ready::poll_until(
+                "the sample server",
+                || Ok(()),
+                || pg_client::connect_without_tls(&server),
+            )
+            .await?;
+            return self.load_sample_data().await;
         }
-        if !self.data().join("PG_VERSION").exists() {
-            progress("PostgreSQL: initializing a private server");
-            self.init()?;
+        if !self.pgdata_dir().join("PG_VERSION").exists() {
+            print_progress("PostgreSQL: initializing a private server");
+            self.run_initdb()?;
         }
-        if !self.runs()? {
-            check_port(self.choices.postgres())?;
-            progress(&format!("PostgreSQL: starting on port {}", self.choices.postgres().port()));
+        if !self.is_running()? {
+            check_port(self.settings.postgres_addr())?;
+            print_progress(&format!(
+                "PostgreSQL: starting on port {}",
+                self.settings.postgres_addr().port()
+            ));
             self.pg_ctl_start()?;
         }
-        self.fill().await
+        self.load_sample_data().await
     }
 
     /// Runs `initdb` in a temporary directory and renames it, so that a partial cluster is never
     /// mistaken for a complete one.
-    fn init(&self) -> Result<()> {
-        let home = &self.choices.postgres_dir;
+    fn run_initdb(&self) -> Result<()> {
+        let home = &self.settings.postgres_dir;
         let fresh = home.join("new");
         let _ = std::fs::remove_dir_all(&fresh);
-        std::fs::create_dir_all(&fresh).map_err(|error| file(&fresh, error))?;
+        std::fs::create_dir_all(&fresh).map_err(|error| file_error(&fresh, error))?;
         let password = home.join("initial.password");
-        let text = secret_file(&self.dir.join(SECRETS).join("postgres.password"))?;
+        let text = read_or_create_secret(&self.dir.join(SECRETS).join("postgres.password"))?;
         crate::settings::write_private(&password, &text)?;
         for path in [home, &fresh, &password] {
-            if let Some(account) = account()? {
+            if let Some(account) = postgres_os_account()? {
                 chown(path, Some(account.uid), Some(account.gid))
-                    .map_err(|error| file(path, error))?;
+                    .map_err(|error| file_error(path, error))?;
             }
         }
         std::fs::set_permissions(&fresh, Permissions::from_mode(0o700))
-            .map_err(|e| file(&fresh, e))?;
-        let mut initdb = program("initdb")?;
+            .map_err(|e| file_error(&fresh, e))?;
+        let mut initdb = postgres_command("initdb")?;
         initdb
             .arg("--pgdata")
             .arg(&fresh)
@@ -248,35 +255,37 @@ impl<'a> PrivatePostgres<'a> {
         let made = run(initdb, "initdb");
         let _ = std::fs::remove_file(&password);
         made?;
-        std::fs::rename(&fresh, self.data()).map_err(|error| file(&fresh, error))
+        std::fs::rename(&fresh, self.pgdata_dir()).map_err(|error| file_error(&fresh, error))
     }
 
     fn pg_ctl(&self) -> Result<Command> {
-        let mut command = program("pg_ctl")?;
-        command.arg("--pgdata").arg(self.data()).arg("--silent");
+        let mut command = postgres_command("pg_ctl")?;
+        command.arg("--pgdata").arg(self.pgdata_dir()).arg("--silent");
         Ok(command)
     }
 
     fn pg_ctl_start(&self) -> Result<()> {
         let options = format!(
             "-p {} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -c password_encryption=scram-sha-256",
-            self.choices.postgres().port()
+            self.settings.postgres_addr().port()
         );
-        let log = self.choices.postgres_dir.join("postgres.log");
+        let log = self.settings.postgres_dir.join("postgres.log");
         let mut command = self.pg_ctl()?;
         // The server inherits pg_ctl's output, so reading it through a pipe would block forever.
         command.args(["--wait", "--options", &options]).arg("--log").arg(&log).arg("start");
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let status = command.status().map_err(|error| Failure::no(format!("pg_ctl: {error}")))?;
+        let status =
+            command.status().map_err(|error| Failure::other(format!("pg_ctl: {error}")))?;
         match status.success() {
             true => Ok(()),
-            false => {
-                Err(Failure::no(format!("PostgreSQL did not start; its log is {}", log.display())))
-            }
+            false => Err(Failure::other(format!(
+                "PostgreSQL did not start; its log is {}",
+                log.display()
+            ))),
         }
     }
 
-    fn runs(&self) -> Result<bool> {
+    fn is_running(&self) -> Result<bool> {
         let mut command = self.pg_ctl()?;
         command.arg("status").stdout(Stdio::null()).stderr(Stdio::null());
         Ok(command.status().is_ok_and(|status| status.success()))
@@ -284,7 +293,10 @@ impl<'a> PrivatePostgres<'a> {
 
     /// Stops the server if it is running.
     pub(super) fn stop(&self) -> Result<()> {
-        if self.choices.database_url.is_some() || !self.data().exists() || !self.runs()? {
+        if self.settings.database_url.is_some()
+            || !self.pgdata_dir().exists()
+            || !self.is_running()?
+        {
             return Ok(());
         }
         let mut command = self.pg_ctl()?;
@@ -292,40 +304,42 @@ impl<'a> PrivatePostgres<'a> {
         run(command, "stopping PostgreSQL")
     }
 
-    async fn fill(&self) -> Result<()> {
-        let root = pg_client::plain(&self.superuser("postgres")?).await?;
+    async fn load_sample_data(&self) -> Result<()> {
+        let root = pg_client::connect_without_tls(&self.superuser_target("postgres")?).await?;
         let count = |query: &'static str| {
             let root = &root;
-            async move { root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sql(&e)) }
+            async move {
+                root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sample_db_error(&e))
+            }
         };
-        let password = secret_file(&self.password_file())?;
+        let password = read_or_create_secret(&self.password_file())?;
         if count("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? == 0 {
             let create = format!(
                 "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \
                  GRANT pg_monitor, pg_signal_backend TO {APP_ROLE}"
             );
-            root.batch_execute(&create).await.map_err(|e| sql(&e))?;
+            root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
         }
         if count("SELECT 1 FROM pg_database WHERE datname = 'shop'").await? == 0 {
             let create = format!("CREATE DATABASE {SHOP} OWNER {APP_ROLE}");
-            root.batch_execute(&create).await.map_err(|e| sql(&e))?;
-            let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
+            root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
+            let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP)?).await?;
             let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
-            shop.batch_execute(&own).await.map_err(|e| sql(&e))?;
+            shop.batch_execute(&own).await.map_err(|e| sample_db_error(&e))?;
         }
-        let shop = pg_client::plain(&self.direct()?).await?;
+        let shop = pg_client::connect_without_tls(&self.direct_target()?).await?;
         let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
-        if there.map_err(|e| sql(&e))?.is_empty() {
-            progress("PostgreSQL: loading the sample shop");
-            shop.batch_execute(SHOP_SQL).await.map_err(|e| sql(&e))?;
-            shop.batch_execute("ANALYZE").await.map_err(|e| sql(&e))?;
+        if there.map_err(|e| sample_db_error(&e))?.is_empty() {
+            print_progress("PostgreSQL: loading the sample shop");
+            shop.batch_execute(SHOP_SQL).await.map_err(|e| sample_db_error(&e))?;
+            shop.batch_execute("ANALYZE").await.map_err(|e| sample_db_error(&e))?;
         }
         Ok(())
     }
 }
 
-fn sql(error: &tokio_postgres::Error) -> Failure {
-    Failure::no(format!("the sample database: {}", pg_client::format_error(error)))
+fn sample_db_error(error: &tokio_postgres::Error) -> Failure {
+    Failure::other(format!("the sample database: {}", pg_client::format_error(error)))
 }
 
 #[cfg(test)]
@@ -342,14 +356,14 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_directory_is_not_passable_for_others() {
+    fn other_users_need_execute_permission_to_traverse_a_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let stranger = OsAccount { uid: u32::MAX - 7, gid: u32::MAX - 7 };
         let set =
             |mode| std::fs::set_permissions(dir.path(), Permissions::from_mode(mode)).expect("set");
         set(0o700);
-        assert!(!passable(dir.path(), stranger));
+        assert!(!can_traverse(dir.path(), stranger));
         set(0o711);
-        assert!(passable(dir.path(), stranger));
+        assert!(can_traverse(dir.path(), stranger));
     }
 }

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 ///
 /// A background process has a path in `dir` among its arguments. A foreground `writ dev` may have
 /// been given a relative path or none, so it holds `dir` open instead.
-pub(super) fn alive(pid: u32, dir: &Path) -> bool {
+pub(super) fn is_running_in(pid: u32, dir: &Path) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     // The state follows the command's name, which is in parentheses and may hold anything.
     let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
@@ -29,7 +29,7 @@ pub(super) fn alive(pid: u32, dir: &Path) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut arguments = line.split(|byte| *byte == 0).map(|arg| Path::new(OsStr::from_bytes(arg)));
     arguments.next().is_some_and(is_writ)
-        && (arguments.any(|argument| is_inside(argument, &dir)) || holds_open(pid, &dir))
+        && (arguments.any(|argument| is_inside(argument, &dir)) || has_dir_open(pid, &dir))
 }
 
 /// Returns true if `program` is named like `writ`, or like this binary.
@@ -46,7 +46,7 @@ fn is_inside(path: &Path, dir: &Path) -> bool {
 }
 
 /// Returns true if `pid` has a file descriptor for `dir`, which must be canonical.
-fn holds_open(pid: u32, dir: &Path) -> bool {
+fn has_dir_open(pid: u32, dir: &Path) -> bool {
     let Ok(descriptors) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     descriptors
         .flatten()
@@ -55,12 +55,12 @@ fn holds_open(pid: u32, dir: &Path) -> bool {
 
 /// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`END_TIMEOUT`]. Does nothing if
 /// the process does not belong to `dir`.
-pub(super) fn end(pid: u32, dir: &Path) {
+pub(super) fn terminate(pid: u32, dir: &Path) {
     let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let Some(id) = id.filter(|_| alive(pid, dir)) else { return };
+    let Some(id) = id.filter(|_| is_running_in(pid, dir)) else { return };
     let _ = kill_process(id, Signal::TERM);
     let deadline = Instant::now() + END_TIMEOUT;
-    while alive(pid, dir) {
+    while is_running_in(pid, dir) {
         if Instant::now() >= deadline {
             let _ = kill_process(id, Signal::KILL);
             return;
@@ -77,18 +77,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_process_is_not_ours() {
+    fn an_unrelated_process_is_not_recognized_or_terminated() {
         let dir = Path::new("/no/such/directory");
         let mut child = Command::new("sleep").arg("60").spawn().expect("started");
-        assert!(!alive(child.id(), dir));
-        end(child.id(), dir);
+        assert!(!is_running_in(child.id(), dir));
+        terminate(child.id(), dir);
         assert!(child.try_wait().expect("asked").is_none(), "a stranger was ended");
         child.kill().expect("ended");
         child.wait().expect("gone");
     }
 
     /// Starts a process called `name` and returns true if it counts as one of `dir`.
-    fn counts(name: &str, argument: &Path, stdout: Stdio, dir: &Path) -> bool {
+    fn is_recognized(name: &str, argument: &Path, stdout: Stdio, dir: &Path) -> bool {
         let mut command = Command::new("bash");
         command.arg0(name).args(["-c", "read line"]).arg(argument);
         let mut child = command.stdin(Stdio::piped()).stdout(stdout).spawn().expect("started");
@@ -98,21 +98,21 @@ mod tests {
             assert!(child.try_wait().expect("asked").is_none(), "bash exited");
             std::thread::sleep(LOOK_EVERY);
         }
-        let counts = alive(child.id(), dir);
+        let counts = is_running_in(child.id(), dir);
         child.kill().expect("ended");
         child.wait().expect("gone");
         counts
     }
 
     #[test]
-    fn only_a_writ_process_that_uses_the_directory_is_ours() {
+    fn only_a_writ_process_that_uses_the_directory_is_recognized() {
         let temporary = tempfile::tempdir().expect("a directory");
         let dir = temporary.path();
         let (inside, elsewhere) = (dir.join("edge.toml"), Path::new("/etc/writ/edge.toml"));
-        assert!(counts("writ", &inside, Stdio::null(), dir));
-        assert!(!counts("writ", elsewhere, Stdio::null(), dir), "another instance");
-        assert!(!counts("editor", &inside, Stdio::null(), dir), "another program");
+        assert!(is_recognized("writ", &inside, Stdio::null(), dir));
+        assert!(!is_recognized("writ", elsewhere, Stdio::null(), dir), "another instance");
+        assert!(!is_recognized("editor", &inside, Stdio::null(), dir), "another program");
         let open = std::fs::File::open(dir).expect("opened");
-        assert!(counts("writ", elsewhere, open.into(), dir), "a foreground supervisor");
+        assert!(is_recognized("writ", elsewhere, open.into(), dir), "a foreground supervisor");
     }
 }

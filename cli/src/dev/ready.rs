@@ -22,7 +22,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// Polls `ask` until it succeeds. Fails as soon as `alive` fails, or with the last error from `ask`
 /// after the timeout.
-pub(super) async fn until<T, F>(
+pub(super) async fn poll_until<T, F>(
     what: &str,
     mut alive: impl FnMut() -> Result<()>,
     mut ask: impl FnMut() -> F,
@@ -37,7 +37,7 @@ where
             Ok(answer) => return Ok(answer),
             Err(failure) if Instant::now() >= deadline => {
                 let seconds = READY_TIMEOUT.as_secs();
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "{what} is not ready after {seconds} s: {failure}"
                 )));
             }
@@ -47,61 +47,67 @@ where
 }
 
 /// Succeeds if the node of this kind is connected and has acknowledged the newest epoch.
-pub(super) async fn node(mut admin: AdminClient, kind: v1::NodeKind) -> Result<()> {
+pub(super) async fn check_node_current(mut admin: AdminClient, kind: v1::NodeKind) -> Result<()> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.iter().find(|edge| edge.kind() == kind);
     match found {
         Some(edge) if edge.connected && edge.epoch_acknowledged >= reply.epoch => Ok(()),
         Some(edge) if !edge.reject_reason.is_empty() => {
-            Err(Failure::no(format!("it rejected its configuration: {}", edge.reject_reason)))
+            Err(Failure::other(format!("it rejected its configuration: {}", edge.reject_reason)))
         }
-        _ => Err(Failure::no("it has not applied its configuration yet")),
+        _ => Err(Failure::other("it has not applied its configuration yet")),
     }
 }
 
 /// Succeeds if the edge has classified the database's columns.
-pub(super) async fn classified(mut admin: AdminClient, database: String) -> Result<()> {
+pub(super) async fn check_classified(mut admin: AdminClient, database: String) -> Result<()> {
     let request = v1::ShowClassificationRequest { database };
     match admin.show_classification(request).await?.into_inner().columns.is_empty() {
-        true => {
-            Err(Failure::no("its columns are not classified yet; can the edge reach the database?"))
-        }
+        true => Err(Failure::other(
+            "its columns are not classified yet; can the edge reach the database?",
+        )),
         false => Ok(()),
     }
 }
 
 /// Succeeds if `target` executes a statement.
-pub(super) async fn answers(target: &PgTarget, role: PeerRole) -> Result<()> {
+pub(super) async fn check_accepts_queries(target: &PgTarget, role: PeerRole) -> Result<()> {
     let client = pg_client::connect(target, role).await?;
-    client.simple_query("SELECT 1").await.map_err(|e| Failure::no(pg_client::format_error(&e)))?;
+    client
+        .simple_query("SELECT 1")
+        .await
+        .map_err(|e| Failure::other(pg_client::format_error(&e)))?;
     Ok(())
 }
 
 /// Waits until a restarted plane is ready: the control plane answers, or the node listens and is
 /// connected.
-pub(super) async fn restarted(
+pub(super) async fn wait_for_restart(
     dir: &Path,
     choices: &DevSettings,
     plane: Plane,
     mut alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let (kind, address) = match plane {
-        Plane::ControlPlane => (None, choices.control_plane()),
-        Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge()),
-        Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql()),
+        Plane::ControlPlane => (None, choices.control_plane_addr()),
+        Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge_addr()),
+        Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql_addr()),
     };
     let listens = || async move {
         let connected = tokio::net::TcpStream::connect(address).await;
-        connected.map(drop).map_err(|error| Failure::no(format!("{address}: {error}")))
+        connected.map(drop).map_err(|error| Failure::other(format!("{address}: {error}")))
     };
-    until(plane.name(), &mut alive, listens).await?;
+    poll_until(plane.name(), &mut alive, listens).await?;
     match kind {
-        None => {
-            until("the control plane", &mut alive, || sample_logins::admin(dir)).await.map(drop)
-        }
+        None => poll_until("the control plane", &mut alive, || sample_logins::admin_client(dir))
+            .await
+            .map(drop),
         // An edge serves without its control plane, so do not wait if the control plane is down.
-        Some(kind) => match sample_logins::admin(dir).await {
-            Ok(admin) => until(plane.name(), &mut alive, || node(admin.clone(), kind)).await,
+        Some(kind) => match sample_logins::admin_client(dir).await {
+            Ok(admin) => {
+                poll_until(plane.name(), &mut alive, || check_node_current(admin.clone(), kind))
+                    .await
+            }
             Err(_) => Ok(()),
         },
     }

@@ -31,13 +31,13 @@ pub(super) struct SampleTokens {
 }
 
 /// Returns a client that is logged in as the first administrator.
-pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
+pub(super) async fn admin_client(dir: &Path) -> Result<AdminClient> {
     Ok(log_in(dir, ADMIN).await?.0)
 }
 
 /// Returns a client of an administrator other than the first, for a change that needs one.
-async fn second_admin(dir: &Path) -> Result<AdminClient> {
-    let all = admin(dir).await?.list_identities(v1::Empty {}).await?.into_inner().principals;
+async fn second_admin_client(dir: &Path) -> Result<AdminClient> {
+    let all = admin_client(dir).await?.list_identities(v1::Empty {}).await?.into_inner().principals;
     let is_second = |it: &&v1::Principal| {
         it.id != ADMIN
             && it.id.starts_with("user:")
@@ -45,7 +45,7 @@ async fn second_admin(dir: &Path) -> Result<AdminClient> {
             && it.groups.iter().any(|group| group == "admins")
     };
     let none = || {
-        Failure::no(
+        Failure::other(
             "this change needs a second administrator, and there is none; use another --data-dir",
         )
     };
@@ -54,65 +54,66 @@ async fn second_admin(dir: &Path) -> Result<AdminClient> {
 
 /// Makes a call as the first administrator. If it needs a second one, approves it. The call must be idempotent,
 /// because it is then repeated for its reply.
-pub(super) async fn approved<T>(
+pub(super) async fn call_and_approve<T>(
     dir: &Path,
     call: impl AsyncFn(&mut AdminClient) -> client::CallResult<T>,
 ) -> Result<T> {
-    let mut first = admin(dir).await?;
+    let mut first = admin_client(dir).await?;
     let id = match call(&mut first).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => client::awaited_request(&status).map(str::to_owned).ok_or(status)?,
+        Err(status) => client::pending_request_id(&status).map(str::to_owned).ok_or(status)?,
     };
     let vote = v1::VoteApproval { id, approve: true, reason: "writ dev".to_owned(), sessions: 0 };
-    client::submit(&mut second_admin(dir).await?, v1::command::Command::VoteApproval(vote)).await?;
+    client::submit(&mut second_admin_client(dir).await?, v1::command::Command::VoteApproval(vote))
+        .await?;
     Ok(call(&mut first).await?.into_inner())
 }
 
 /// Logs in as `id`, and returns the client and its token.
 pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
-    let machine = planes::on_its_machine(&config, id)?;
+    let machine = planes::machine_proof_settings(&config, id)?;
     let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();
     let session = match &known {
-        Some(key) => login_key::log_in(&machine, id, &LoginKey::read(key)?).await.ok(),
+        Some(key) => login_key::log_in(&machine, id, &LoginKey::from_hex(key)?).await.ok(),
         None => None,
     };
     let token = match session {
         Some(session) => session.token,
         // This is the first login, or the user was disabled since the last one.
-        None => invited(&machine, id, &path).await?,
+        None => invite_and_redeem(&machine, id, &path).await?,
     };
     Ok((client::connect(&machine.with_token(token.clone())).await?, token))
 }
 
-async fn invited(machine: &ClientSettings, id: &str, path: &Path) -> Result<String> {
+async fn invite_and_redeem(machine: &ClientSettings, id: &str, path: &Path) -> Result<String> {
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let invitation = client::connect(machine).await?.invite(request).await?.into_inner().invitation;
-    let key = LoginKey::fresh()?;
-    write_private(path, &key.text())?;
-    Ok(login_key::redeem(machine, &invitation, &key).await?.token)
+    let key = LoginKey::generate()?;
+    write_private(path, &key.to_hex())?;
+    Ok(login_key::redeem_invitation(machine, &invitation, &key).await?.token)
 }
 
 /// Issues the tokens of each sample principal, in the order of [`SAMPLES`].
-pub(super) async fn tokens(dir: &Path) -> Result<Vec<SampleTokens>> {
+pub(super) async fn issue_all_tokens(dir: &Path) -> Result<Vec<SampleTokens>> {
     let mut tokens = Vec::new();
     for sample in &SAMPLES {
-        tokens.push(tokens_of(dir, sample).await?);
+        tokens.push(issue_tokens_for(dir, sample).await?);
     }
     Ok(tokens)
 }
 
-async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens> {
+async fn issue_tokens_for(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens> {
     if !sample.on_behalf_of.is_empty() {
-        let token = delegate(dir, sample).await?;
+        let token = start_delegation(dir, sample).await?;
         return Ok(SampleTokens { control_plane: token.clone(), edge: token, lake: None });
     }
     let (mut client, control_plane) = log_in(dir, sample.id).await?;
-    let edge = format!("edge/{ENVIRONMENT}").parse::<Audience>().map_err(Failure::no)?;
-    let edge = issue(&mut client, sample, &edge).await?;
+    let edge = format!("edge/{ENVIRONMENT}").parse::<Audience>().map_err(Failure::other)?;
+    let edge = issue_token(&mut client, sample, &edge).await?;
     let lake = match sample.role {
-        "AUDITOR" => Some(issue(&mut client, sample, &Audience::Lake).await?),
+        "AUDITOR" => Some(issue_token(&mut client, sample, &Audience::Lake).await?),
         _ => None,
     };
     Ok(SampleTokens { control_plane, edge, lake })
@@ -120,7 +121,7 @@ async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens>
 
 /// Starts a delegation to a sample agent, and returns its token. The budget is large, because this
 /// one delegation serves every experiment of a day.
-async fn delegate(dir: &Path, agent: &SamplePrincipal) -> Result<String> {
+async fn start_delegation(dir: &Path, agent: &SamplePrincipal) -> Result<String> {
     let budget = v1::DelegationAmounts {
         rows: 10_000_000,
         bytes: 10_000_000_000,
@@ -139,7 +140,7 @@ async fn delegate(dir: &Path, agent: &SamplePrincipal) -> Result<String> {
     Ok(person.start_delegation(request).await?.into_inner().token)
 }
 
-async fn issue(
+async fn issue_token(
     client: &mut AdminClient,
     sample: &SamplePrincipal,
     audience: &Audience,

@@ -7,16 +7,16 @@ use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};
-use super::env::{self, EnvFile, pid_name};
+use super::env::{self, EnvFile, pid_variable_name};
 use super::launch::{self, StartedPlanes, config_path};
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::sample_logins::SampleTokens;
-use super::state_files::{DevSettings, RunFile, SECRETS, choose};
-use super::{demo, oidc, process, progress, ready, sample_logins, state_files};
+use super::state_files::{DevSettings, RunFile, SECRETS, resolve_settings};
+use super::{demo, oidc, print_progress, process, ready, sample_logins, state_files};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
 use crate::commands::harden::RoleState;
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::pg_client::PgTarget;
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
 use crate::{logging, pg_client};
@@ -36,31 +36,31 @@ const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180
 
 /// Runs `writ dev`.
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
-    let dir = super::absolute(&args.dir.data_dir)?;
-    state_files::make_directory(&dir, postgres::runs_as_another()?)?;
+    let dir = super::absolute_path(&args.dir.data_dir)?;
+    state_files::make_directory(&dir, postgres::runs_as_other_user()?)?;
     let running = RunFile::load(&dir)?.unwrap_or_default();
-    if let Some(pid) = running.pids().find(|pid| process::alive(*pid, &dir)) {
-        return Err(Failure::no(format!(
+    if let Some(pid) = running.pids().find(|pid| process::is_running_in(*pid, &dir)) {
+        return Err(Failure::other(format!(
             "writ dev is already running in {} (process {pid}); stop it with `writ dev stop --data-dir {}`",
             dir.display(),
             dir.display()
         )));
     }
-    let choices = prepare(&dir, args)?;
+    let choices = prepare_settings(&dir, args)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     if args.detach && !args.separate {
-        return detach(&dir, args.demo).await;
+        return run_in_background(&dir, args.demo).await;
     }
-    // `process::alive` recognizes this process by the open directory.
-    let _held_open = std::fs::File::open(&dir).map_err(|error| file(&dir, error))?;
+    // `process::is_running_in` recognizes this process by the open directory.
+    let _held_open = std::fs::File::open(&dir).map_err(|error| file_error(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
     let mut planes = StartedPlanes::new(args.separate);
     let mut provider = choices.oidc.then(|| oidc::spawn(&dir, &choices)).transpose()?;
     let provider_pid = provider.as_ref().map(Child::id);
-    let stop_provider = || provider_pid.into_iter().for_each(|pid| process::end(pid, &dir));
+    let stop_provider = || provider_pid.into_iter().for_each(|pid| process::terminate(pid, &dir));
     let up = tokio::select! {
-        up = bring_up(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
-        ended = planes::asked_to_end() => ended.and(Err(Failure::no("interrupted before everything was ready"))),
+        up = start_services(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
+        ended = planes::wait_for_stop_signal() => ended.and(Err(Failure::other("interrupted before everything was ready"))),
     };
     if let Err(failure) = up {
         planes.stop(&dir).await;
@@ -68,17 +68,17 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
         let _ = PrivatePostgres::new(&dir, &choices).stop();
         return Err(failure);
     }
-    print!("{}", guide(&dir, &choices));
+    print!("{}", getting_started_text(&dir, &choices));
     if args.detach {
         return Ok(CommandOutcome::Done);
     }
     println!("\nPress Ctrl-C to stop.");
-    planes::asked_to_end().await?;
+    planes::wait_for_stop_signal().await?;
     eprintln!("\nStopping");
     RunFile::load(&dir)?
         .and_then(|run| run.demo)
         .into_iter()
-        .for_each(|pid| process::end(pid, &dir));
+        .for_each(|pid| process::terminate(pid, &dir));
     planes.stop(&dir).await;
     stop_provider();
     PrivatePostgres::new(&dir, &choices).stop()?;
@@ -88,10 +88,10 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 }
 
 /// Chooses the settings of this run, and checks or installs what they need.
-fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
+fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     // Refuse a bad URL before the directory is bound to it.
-    args.database_url.as_deref().map(bootstrap::theirs).transpose()?;
-    let mut choices = choose(dir, args.port_base, args.database_url.as_deref())?;
+    args.database_url.as_deref().map(bootstrap::parse_external_url).transpose()?;
+    let mut choices = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
     choices.in_container |= args.in_container;
     choices.sample_server = args.sample_server.clone().or(choices.sample_server);
@@ -102,14 +102,14 @@ fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     if choices.oidc {
         oidc::install(dir)?;
     }
-    state_files::write(&dir.join("dev.toml"), &choices)?;
+    state_files::write_toml(&dir.join("dev.toml"), &choices)?;
     Ok(choices)
 }
 
 /// Runs `writ dev` again as a background process, and waits until it is ready.
-async fn detach(dir: &Path, demo: bool) -> Result<CommandOutcome> {
+async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     let log = dir.join("log/dev.log");
-    let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
+    let program = std::env::current_exe().map_err(|e| file_error(Path::new("writ"), e))?;
     let mut command = Command::new(program);
     command.arg("dev").arg("--data-dir").arg(dir).args(demo.then_some("--demo"));
     if std::env::var_os("WRIT_LOG").is_none() {
@@ -117,24 +117,24 @@ async fn detach(dir: &Path, demo: bool) -> Result<CommandOutcome> {
         command.env("WRIT_LOG", logging::OF_SERVERS);
     }
     // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
-    launch::detached(&mut command, &log)?;
-    let mut child = command.spawn().map_err(|error| file(Path::new("writ"), error))?;
+    launch::detach_from_terminal(&mut command, &log)?;
+    let mut child = command.spawn().map_err(|error| file_error(Path::new("writ"), error))?;
     let deadline = std::time::Instant::now() + DETACHED_TIMEOUT;
     while !dir.join("dev.env").exists() {
         if !matches!(child.try_wait(), Ok(None)) {
-            return Err(launch::ended("writ dev", &log));
+            return Err(launch::early_exit_error("writ dev", &log));
         }
         if std::time::Instant::now() >= deadline {
-            process::end(child.id(), dir);
-            return Err(launch::ended("writ dev timed out and", &log));
+            process::terminate(child.id(), dir);
+            return Err(launch::early_exit_error("writ dev timed out and", &log));
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    print!("{}", guide(dir, &state_files::choices(dir)?));
+    print!("{}", getting_started_text(dir, &state_files::load_settings(dir)?));
     Ok(CommandOutcome::Done)
 }
 
-async fn bring_up(
+async fn start_services(
     planes: &mut StartedPlanes,
     mut provider: Option<&mut Child>,
     dir: &Path,
@@ -145,69 +145,69 @@ async fn bring_up(
         PrivatePostgres::new(dir, choices).start().await?;
     }
     let mut admin = start_control_plane(planes, dir, choices).await?;
-    progress("control plane: adding users, environment and database");
+    print_progress("control plane: adding users, environment and database");
     let database = bootstrap::run(&mut admin, dir, choices).await?;
-    let tokens = sample_logins::tokens(dir).await?;
+    let tokens = sample_logins::issue_all_tokens(dir).await?;
     if let Some(provider) = &mut provider {
         oidc::register(dir, choices, provider).await?;
     }
 
-    let lake = lake_file(dir, choices, join(&mut admin, dir, Plane::Lake).await?);
-    state_files::write(&config_path(dir, Plane::Lake), &lake)?;
+    let lake = lake_config(dir, choices, join_token_for(&mut admin, dir, Plane::Lake).await?);
+    state_files::write_toml(&config_path(dir, Plane::Lake), &lake)?;
     planes.start(dir, Plane::Lake).await?;
     let node = |kind| (admin.clone(), kind);
     let lake_node = node(v1::NodeKind::Lake);
-    ready::until(
+    ready::poll_until(
         "the lake",
-        || planes.check(dir),
-        || ready::node(lake_node.0.clone(), lake_node.1),
+        || planes.check_running(dir),
+        || ready::check_node_current(lake_node.0.clone(), lake_node.1),
     )
     .await?;
 
-    let edge = edge_file(dir, choices, join(&mut admin, dir, Plane::Edge).await?);
-    state_files::write(&config_path(dir, Plane::Edge), &edge)?;
+    let edge = edge_config(dir, choices, join_token_for(&mut admin, dir, Plane::Edge).await?);
+    state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
     planes.start(dir, Plane::Edge).await?;
-    progress(&format!("edge: classifying the columns of {database}"));
-    ready::until(
+    print_progress(&format!("edge: classifying the columns of {database}"));
+    ready::poll_until(
         "the edge",
-        || planes.check(dir),
-        || ready::classified(admin.clone(), database.clone()),
+        || planes.check_running(dir),
+        || ready::check_classified(admin.clone(), database.clone()),
     )
     .await?;
-    ready::until(
+    ready::poll_until(
         "the edge",
-        || planes.check(dir),
-        || ready::node(admin.clone(), v1::NodeKind::Edge),
+        || planes.check_running(dir),
+        || ready::check_node_current(admin.clone(), v1::NodeKind::Edge),
     )
     .await?;
 
-    let targets = SampleTargets { dir, choices, database: &database, tokens: &tokens };
+    let targets = SampleTargets { dir, settings: choices, database: &database, tokens: &tokens };
     // The roles of the other sample principals may not exist yet.
-    let (administrator, auditor) = (targets.edge("ADMIN")?, targets.lake("AUDITOR")?);
-    let edge = || ready::answers(&administrator, PeerRole::Edge);
-    ready::until("the edge", || planes.check(dir), edge).await?;
+    let (administrator, auditor) = (targets.edge_target("ADMIN")?, targets.lake_target("AUDITOR")?);
+    let edge = || ready::check_accepts_queries(&administrator, PeerRole::Edge);
+    ready::poll_until("the edge", || planes.check_running(dir), edge).await?;
     if choices.database_url.is_none() {
         harden(&PrivatePostgres::new(dir, choices), &administrator).await?;
     }
-    let lake = || ready::answers(&auditor, PeerRole::Lake);
-    ready::until("the lake's SQL", || planes.check(dir), lake).await?;
+    let lake = || ready::check_accepts_queries(&auditor, PeerRole::Lake);
+    ready::poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
     let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
     let identity_provider = provider.map(|it| it.id());
-    let run = RunFile { identity_provider, demo, ..planes.run_file(args.detach) };
+    let run = RunFile { identity_provider, demo, ..planes.to_run_file(args.detach) };
     run.save(dir)?;
-    env::write_services(&services_file(dir), &targets.services()?)?;
-    targets.env(run)?.write(dir)
+    env::write_services(&services_file(dir), &targets.pg_services()?)?;
+    targets.build_env_file(run)?.write(dir)
 }
 
 /// Sets up the restricted role and the writer role of the sample shop.
 async fn harden(postgres: &PrivatePostgres<'_>, administrator: &PgTarget) -> Result<()> {
-    progress(
+    print_progress(
         "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
     );
     let session = pg_client::connect(administrator, PeerRole::Edge).await?;
     let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
     let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
-    postgres.harden(RoleState::script(&[restricted, writer])).await
+    postgres.harden(RoleState::setup_script(&[restricted, writer])).await
 }
 
 async fn start_control_plane(
@@ -218,9 +218,9 @@ async fn start_control_plane(
     let config = ControlPlaneFile {
         node_id: 1,
         data_dir: dir.join("control-plane"),
-        listen: choices.published(choices.control_plane()),
+        listen: choices.client_listen_addr(choices.control_plane_addr()),
         host_names: host_names(),
-        lake_ingest: Some(choices.lake_ingest().to_string()),
+        lake_ingest: Some(choices.lake_ingest_addr().to_string()),
         token_valid_seconds: 12 * 3_600,
         sso_token_valid_seconds: None,
         lake_public_address: None,
@@ -228,31 +228,40 @@ async fn start_control_plane(
             first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
             ..Default::default()
         },
-        http_listen: Some(choices.published(choices.http())),
+        http_listen: Some(choices.client_listen_addr(choices.http_addr())),
         http_cert_file: None,
         http_key_file: None,
         trusted_proxies: Vec::new(),
         http_plaintext: choices.in_container,
-        console_listen: Some(choices.published(choices.console())),
-        console_url: choices.in_container.then(|| format!("http://{}", choices.console())),
-        metrics_listen: Some(choices.metrics(Plane::ControlPlane)),
+        console_listen: Some(choices.client_listen_addr(choices.console_addr())),
+        console_url: choices.in_container.then(|| format!("http://{}", choices.console_addr())),
+        metrics_listen: Some(choices.metrics_addr(Plane::ControlPlane)),
         shares_host: false,
         kubernetes: None,
-        lake_sql: Some(format!("{HOST}:{}", choices.lake_sql().port())),
+        lake_sql: Some(format!("{HOST}:{}", choices.lake_sql_addr().port())),
     };
-    state_files::write(&config_path(dir, Plane::ControlPlane), &config)?;
+    state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
     planes.start(dir, Plane::ControlPlane).await?;
-    ready::until("the control plane", || planes.check(dir), || sample_logins::admin(dir)).await
+    ready::poll_until(
+        "the control plane",
+        || planes.check_running(dir),
+        || sample_logins::admin_client(dir),
+    )
+    .await
 }
 
 /// Returns a join token if the node needs one.
-async fn join(admin: &mut AdminClient, dir: &Path, plane: Plane) -> Result<Option<String>> {
+async fn join_token_for(
+    admin: &mut AdminClient,
+    dir: &Path,
+    plane: Plane,
+) -> Result<Option<String>> {
     let (kind, name) = match plane {
         Plane::Edge => (v1::NodeKind::Edge, EDGE),
         _ => (v1::NodeKind::Lake, LAKE),
     };
     let has_certificate = writ_node::is_enrolled(&dir.join(plane.name()));
-    bootstrap::join_token((admin, dir), kind, name, has_certificate).await
+    bootstrap::join_token_if_needed((admin, dir), kind, name, has_certificate).await
 }
 
 fn host_names() -> Vec<String> {
@@ -260,7 +269,7 @@ fn host_names() -> Vec<String> {
 }
 
 fn control_plane_url(choices: &DevSettings) -> String {
-    format!("https://{HOST}:{}", choices.control_plane().port())
+    format!("https://{HOST}:{}", choices.control_plane_addr().port())
 }
 
 /// Returns the path of the connection service file that `psql service=NAME` reads.
@@ -272,13 +281,13 @@ fn ca_file(dir: &Path) -> PathBuf {
     dir.join("control-plane/ca.pem")
 }
 
-fn lake_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> LakeFile {
+fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> LakeFile {
     LakeFile {
         name: LAKE.to_owned(),
         data_dir: dir.join("lake"),
-        ingest_listen: choices.lake_ingest(),
-        sql_listen: choices.published(choices.lake_sql()),
-        metrics_listen: Some(choices.metrics(Plane::Lake)),
+        ingest_listen: choices.lake_ingest_addr(),
+        sql_listen: choices.client_listen_addr(choices.lake_sql_addr()),
+        metrics_listen: Some(choices.metrics_addr(Plane::Lake)),
         workload_token_file: None,
         retention_days: None,
         legal_hold: None,
@@ -293,19 +302,19 @@ fn lake_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> L
     }
 }
 
-fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> EdgeFile {
+fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> EdgeFile {
     EdgeFile {
         name: EDGE.to_owned(),
         environment: ENVIRONMENT.to_owned(),
         data_dir: dir.join("edge"),
-        listen: choices.published(choices.edge()),
+        listen: choices.client_listen_addr(choices.edge_addr()),
         host_names: host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),
         join_token,
-        lake_ingest: Some(format!("{HOST}:{}", choices.lake_ingest().port())),
+        lake_ingest: Some(format!("{HOST}:{}", choices.lake_ingest_addr().port())),
         spool_bytes_max: 1024 * 1024 * 1024,
-        metrics_listen: Some(choices.metrics(Plane::Edge)),
+        metrics_listen: Some(choices.metrics_addr(Plane::Edge)),
         plaintext: false,
         proxy_protocol_networks: Vec::new(),
         sessions_max: 10_000,
@@ -339,27 +348,27 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         mask_key_file: None,
         otlp_endpoint: None,
         otlp_people: true,
-        mcp_listen: Some(choices.published(choices.mcp())),
-        mcp_url: choices.in_container.then(|| format!("http://{}/mcp", choices.mcp())),
+        mcp_listen: Some(choices.client_listen_addr(choices.mcp_addr())),
+        mcp_url: choices.in_container.then(|| format!("http://{}/mcp", choices.mcp_addr())),
         mcp_cert_file: None,
         mcp_key_file: None,
         mcp_plaintext: choices.in_container,
-        console_url: Some(format!("http://{}", choices.console())),
+        console_url: Some(format!("http://{}", choices.console_addr())),
     }
 }
 
 /// Builds the connection targets of the sample principals.
 struct SampleTargets<'a> {
     dir: &'a Path,
-    choices: &'a DevSettings,
+    settings: &'a DevSettings,
     database: &'a str,
     tokens: &'a [SampleTokens],
 }
 
 impl SampleTargets<'_> {
-    fn sample(&self, role: &str) -> Result<(&SamplePrincipal, &SampleTokens)> {
+    fn find_sample(&self, role: &str) -> Result<(&SamplePrincipal, &SampleTokens)> {
         let found = SAMPLES.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
-        found.ok_or_else(|| Failure::no(format!("no sample principal {role}")))
+        found.ok_or_else(|| Failure::other(format!("no sample principal {role}")))
     }
 
     fn target(
@@ -379,85 +388,86 @@ impl SampleTargets<'_> {
         }
     }
 
-    fn edge(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.sample(role)?;
-        Ok(self.target(sample, &tokens.edge, self.choices.edge().port(), self.database))
+    fn edge_target(&self, role: &str) -> Result<PgTarget> {
+        let (sample, tokens) = self.find_sample(role)?;
+        Ok(self.target(sample, &tokens.edge, self.settings.edge_addr().port(), self.database))
     }
 
-    fn lake(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.sample(role)?;
+    fn lake_target(&self, role: &str) -> Result<PgTarget> {
+        let (sample, tokens) = self.find_sample(role)?;
         let password = tokens.lake.as_deref();
         let password =
-            password.ok_or_else(|| Failure::no(format!("{role} has no token for the lake")))?;
-        Ok(self.target(sample, password, self.choices.lake_sql().port(), LAKE_DATABASE))
+            password.ok_or_else(|| Failure::other(format!("{role} has no token for the lake")))?;
+        Ok(self.target(sample, password, self.settings.lake_sql_addr().port(), LAKE_DATABASE))
     }
 
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
-    fn services(&self) -> Result<Vec<(String, PgTarget)>> {
-        let edge =
-            |sample: &SamplePrincipal| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
+    fn pg_services(&self) -> Result<Vec<(String, PgTarget)>> {
+        let edge = |sample: &SamplePrincipal| {
+            Ok((sample.role.to_lowercase(), self.edge_target(sample.role)?))
+        };
         let mut services = SAMPLES.iter().map(edge).collect::<Result<Vec<_>>>()?;
-        services.push(("lake".to_owned(), self.lake("AUDITOR")?));
+        services.push(("lake".to_owned(), self.lake_target("AUDITOR")?));
         Ok(services)
     }
 
-    fn env(&self, run: RunFile) -> Result<EnvFile> {
-        let Self { dir, choices, .. } = self;
+    fn build_env_file(&self, run: RunFile) -> Result<EnvFile> {
+        let Self { dir, settings: choices, .. } = self;
         let mut env = EnvFile::default();
         env.set("WRIT_CONTROL_PLANE", control_plane_url(choices));
-        env.set("WRIT_CONSOLE", format!("http://{}", choices.console()));
-        env.set("WRIT_API_URL", format!("http://{}/api/v1", choices.http()));
-        env.set("WRIT_MCP_URL", format!("http://{}/mcp", choices.mcp()));
-        env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge().port()));
-        env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql().port()));
+        env.set("WRIT_CONSOLE", format!("http://{}", choices.console_addr()));
+        env.set("WRIT_API_URL", format!("http://{}/api/v1", choices.http_addr()));
+        env.set("WRIT_MCP_URL", format!("http://{}/mcp", choices.mcp_addr()));
+        env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge_addr().port()));
+        env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql_addr().port()));
         env.set("WRIT_CA", ca_file(dir).display());
         let direct = match &choices.database_url {
             Some(url) => url.clone(),
-            None => PrivatePostgres::new(dir, choices).direct()?.url(),
+            None => PrivatePostgres::new(dir, choices).direct_target()?.url(),
         };
         env.set("WRIT_DIRECT_URL", direct);
         env.set("PGSERVICEFILE", services_file(dir).display());
         for (sample, tokens) in SAMPLES.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
-            env.set(format!("WRIT_URL_{}", sample.role), self.edge(sample.role)?.url());
+            env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
         }
-        env.set("WRIT_LAKE_URL", self.lake("AUDITOR")?.url());
+        env.set("WRIT_LAKE_URL", self.lake_target("AUDITOR")?.url());
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
         env.set(
             "WRIT_METRICS",
-            Plane::ALL.map(|plane| choices.metrics(plane).to_string()).join(","),
+            Plane::ALL.map(|plane| choices.metrics_addr(plane).to_string()).join(","),
         );
         if let Some(pid) = run.identity_provider {
-            env.set("WRIT_OIDC_ISSUER", oidc::issuer(choices));
-            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", choices.http()));
+            env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(choices));
+            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", choices.http_addr()));
             env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
             env.set("WRIT_PID_OIDC", pid);
         }
         let mut run = run;
         for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
-            if let Some(pid) = *run.plane(plane) {
-                env.set(pid_name(plane), pid);
+            if let Some(pid) = *run.pid_mut(plane) {
+                env.set(pid_variable_name(plane), pid);
             }
         }
         Ok(env)
     }
 }
 
-fn guide(dir: &Path, choices: &DevSettings) -> String {
+fn getting_started_text(dir: &Path, choices: &DevSettings) -> String {
     let at = dir.join("dev.env");
     let at = at.display();
     let ports = [
-        ("edge", choices.edge()),
-        ("lake", choices.lake_sql()),
-        ("control plane", choices.control_plane()),
+        ("edge", choices.edge_addr()),
+        ("lake", choices.lake_sql_addr()),
+        ("control plane", choices.control_plane_addr()),
     ];
     let ports: String = ports
         .iter()
         .map(|(name, address)| format!("    {name:<14} {HOST}:{}\n", address.port()))
         .collect();
-    let (console, mcp) = (choices.console(), choices.mcp());
+    let (console, mcp) = (choices.console_addr(), choices.mcp_addr());
     let single_sign_on = match choices.oidc {
         true => {
             "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
@@ -502,20 +512,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dev_env_has_everything_that_is_promised() {
+    fn dev_env_contains_every_expected_variable() {
         let dir = tempfile::tempdir().expect("a directory");
-        let choices = choose(dir.path(), Some(9000), None).expect("chosen");
+        let choices = resolve_settings(dir.path(), Some(9000), None).expect("chosen");
         let tokens = |sample: &SamplePrincipal| SampleTokens {
             control_plane: format!("token-of-{}", sample.role),
             edge: format!("password-of-{}", sample.role),
             lake: Some(format!("lake-password-of-{}", sample.role)),
         };
         let tokens: Vec<SampleTokens> = SAMPLES.iter().map(tokens).collect();
-        let targets =
-            SampleTargets { dir: dir.path(), choices: &choices, database: "shop", tokens: &tokens };
+        let targets = SampleTargets {
+            dir: dir.path(),
+            settings: &choices,
+            database: "shop",
+            tokens: &tokens,
+        };
         let run =
             RunFile { control_plane: Some(1), edge: Some(2), lake: Some(3), ..RunFile::default() };
-        targets.env(run).expect("made").write(dir.path()).expect("written");
+        targets.build_env_file(run).expect("made").write(dir.path()).expect("written");
         let text = std::fs::read_to_string(dir.path().join("dev.env")).expect("read");
         let mut names = vec![
             "WRIT_CONTROL_PLANE",
@@ -543,7 +557,7 @@ mod tests {
                 "{name} in {text}"
             );
         }
-        let agent = targets.edge("AGENT").expect("a target").url();
+        let agent = targets.edge_target("AGENT").expect("a target").url();
         assert!(
             agent.starts_with(
                 "postgresql://copilot:password-of-AGENT@localhost:9001/shop?sslmode=verify-full"
@@ -552,7 +566,7 @@ mod tests {
         );
     }
     #[test]
-    fn services_are_for_their_owner_alone() {
+    fn the_pg_service_file_has_the_logins_and_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
         let path = services_file(dir.path());

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::args::Plane;
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 use crate::settings::write_private;
 
 /// The subdirectory that holds passwords.
@@ -39,62 +39,62 @@ pub(super) struct DevSettings {
 }
 
 impl DevSettings {
-    fn port(&self, offset: u16) -> SocketAddr {
+    fn addr_at_offset(&self, offset: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port_base + offset).into()
     }
-    pub(super) fn control_plane(&self) -> SocketAddr {
-        self.port(0)
+    pub(super) fn control_plane_addr(&self) -> SocketAddr {
+        self.addr_at_offset(0)
     }
-    pub(super) fn edge(&self) -> SocketAddr {
-        self.port(1)
+    pub(super) fn edge_addr(&self) -> SocketAddr {
+        self.addr_at_offset(1)
     }
-    pub(super) fn lake_ingest(&self) -> SocketAddr {
-        self.port(2)
+    pub(super) fn lake_ingest_addr(&self) -> SocketAddr {
+        self.addr_at_offset(2)
     }
-    pub(super) fn lake_sql(&self) -> SocketAddr {
-        self.port(3)
+    pub(super) fn lake_sql_addr(&self) -> SocketAddr {
+        self.addr_at_offset(3)
     }
-    pub(super) fn postgres(&self) -> SocketAddr {
-        self.port(4)
+    pub(super) fn postgres_addr(&self) -> SocketAddr {
+        self.addr_at_offset(4)
     }
     /// Returns a plane's address for metrics. All three use one port, on different loopback addresses.
-    pub(super) fn metrics(&self, plane: Plane) -> SocketAddr {
+    pub(super) fn metrics_addr(&self, plane: Plane) -> SocketAddr {
         let host = match plane {
             Plane::Edge => 1,
             Plane::ControlPlane => 2,
             Plane::Lake => 3,
         };
-        (Ipv4Addr::new(127, 0, 0, host), self.port(5).port()).into()
+        (Ipv4Addr::new(127, 0, 0, host), self.addr_at_offset(5).port()).into()
     }
     /// Returns the listen address for a port that clients use.
-    pub(super) fn published(&self, address: SocketAddr) -> SocketAddr {
+    pub(super) fn client_listen_addr(&self, address: SocketAddr) -> SocketAddr {
         if self.in_container { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
     }
-    pub(super) fn identity_provider(&self) -> SocketAddr {
-        self.port(6)
+    pub(super) fn oidc_addr(&self) -> SocketAddr {
+        self.addr_at_offset(6)
     }
-    pub(super) fn http(&self) -> SocketAddr {
-        self.port(7)
+    pub(super) fn http_addr(&self) -> SocketAddr {
+        self.addr_at_offset(7)
     }
-    pub(super) fn console(&self) -> SocketAddr {
-        self.port(8)
+    pub(super) fn console_addr(&self) -> SocketAddr {
+        self.addr_at_offset(8)
     }
-    pub(super) fn mcp(&self) -> SocketAddr {
-        self.port(9)
+    pub(super) fn mcp_addr(&self) -> SocketAddr {
+        self.addr_at_offset(9)
     }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports(&self) -> Result<()> {
         let planes = [
-            self.control_plane(),
-            self.edge(),
-            self.lake_ingest(),
-            self.lake_sql(),
-            self.metrics(Plane::Edge),
+            self.control_plane_addr(),
+            self.edge_addr(),
+            self.lake_ingest_addr(),
+            self.lake_sql_addr(),
+            self.metrics_addr(Plane::Edge),
         ];
         planes
             .into_iter()
-            .chain(self.oidc.then(|| [self.identity_provider(), self.http()]).into_iter().flatten())
+            .chain(self.oidc.then(|| [self.oidc_addr(), self.http_addr()]).into_iter().flatten())
             .try_for_each(check_port)
     }
 }
@@ -105,13 +105,13 @@ pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
     let mode = if passable { 0o711 } else { 0o700 };
     let made = std::fs::create_dir_all(dir)
         .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(mode)));
-    made.map_err(|error| file(dir, error))
+    made.map_err(|error| file_error(dir, error))
 }
 
 /// Fails if `address` is in use.
 pub(super) fn check_port(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
-        Failure::no(format!(
+        Failure::other(format!(
             "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORTS} consecutive ports are needed)",
             address.port()
         ))
@@ -120,13 +120,13 @@ pub(super) fn check_port(address: SocketAddr) -> Result<()> {
 
 /// Loads or creates the settings for this run, and saves them. The ports of an existing directory
 /// and the password may change, but its database may not.
-pub(super) fn choose(
+pub(super) fn resolve_settings(
     dir: &Path,
     port_base: Option<u16>,
     database_url: Option<&str>,
 ) -> Result<DevSettings> {
     let path = dir.join("dev.toml");
-    let kept: Option<DevSettings> = read(&path)?;
+    let kept: Option<DevSettings> = read_toml(&path)?;
     if let (Some(kept), Some(url)) = (&kept, database_url)
         && kept.database_url.as_deref().map(without_password) != Some(without_password(url))
     {
@@ -153,7 +153,7 @@ pub(super) fn choose(
     if choices.port_base > u16::MAX - PORTS {
         return Err(Failure::usage(format!("--port-base must be at most {}", u16::MAX - PORTS)));
     }
-    write(&path, &choices)?;
+    write_toml(&path, &choices)?;
     Ok(choices)
 }
 
@@ -163,8 +163,8 @@ fn without_password(url: &str) -> String {
 }
 
 /// Loads the settings of a directory that was started before.
-pub(super) fn choices(dir: &Path) -> Result<DevSettings> {
-    read(&dir.join("dev.toml"))?.ok_or_else(|| super::not_running(dir))
+pub(super) fn load_settings(dir: &Path) -> Result<DevSettings> {
+    read_toml(&dir.join("dev.toml"))?.ok_or_else(|| super::not_running_error(dir))
 }
 
 /// The contents of `run.toml`: the IDs of the running processes.
@@ -184,12 +184,12 @@ pub(super) struct RunFile {
 
 impl RunFile {
     pub(super) fn load(dir: &Path) -> Result<Option<Self>> {
-        read(&dir.join("run.toml"))
+        read_toml(&dir.join("run.toml"))
     }
     pub(super) fn save(&self, dir: &Path) -> Result<()> {
-        write(&dir.join("run.toml"), self)
+        write_toml(&dir.join("run.toml"), self)
     }
-    pub(super) fn plane(&mut self, plane: Plane) -> &mut Option<u32> {
+    pub(super) fn pid_mut(&mut self, plane: Plane) -> &mut Option<u32> {
         match plane {
             Plane::ControlPlane => &mut self.control_plane,
             Plane::Edge => &mut self.edge,
@@ -212,17 +212,19 @@ impl RunFile {
     }
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     match std::fs::read_to_string(path) {
-        Ok(text) => toml::from_str(&text).map(Some).map_err(|error| file(path, error.message())),
+        Ok(text) => {
+            toml::from_str(&text).map(Some).map_err(|error| file_error(path, error.message()))
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(file(path, error)),
+        Err(error) => Err(file_error(path, error)),
     }
 }
 
 /// Writes a TOML file that only its owner can read.
-pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<()> {
-    let text = toml::to_string(value).map_err(|error| file(path, error))?;
+pub(super) fn write_toml(path: &Path, value: &impl Serialize) -> Result<()> {
+    let text = toml::to_string(value).map_err(|error| file_error(path, error))?;
     write_private(path, &text)
 }
 
@@ -231,22 +233,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choices_stay_the_same() {
+    fn settings_persist_and_the_database_cannot_change() {
         let dir = tempfile::tempdir().expect("a directory");
-        let first = choose(dir.path(), Some(9000), None).expect("chosen");
-        assert_eq!(first.edge().port(), 9001);
-        assert_eq!(choose(dir.path(), None, None).expect("kept"), first);
+        let first = resolve_settings(dir.path(), Some(9000), None).expect("chosen");
+        assert_eq!(first.edge_addr().port(), 9001);
+        assert_eq!(resolve_settings(dir.path(), None, None).expect("kept"), first);
         assert_eq!(
-            choose(dir.path(), None, Some("postgresql://h/d")).expect_err("other").code(),
+            resolve_settings(dir.path(), None, Some("postgresql://h/d"))
+                .expect_err("other")
+                .exit_code(),
             2
         );
-        assert_eq!(choose(dir.path(), Some(u16::MAX), None).expect_err("no room").code(), 2);
+        assert_eq!(
+            resolve_settings(dir.path(), Some(u16::MAX), None).expect_err("no room").exit_code(),
+            2
+        );
     }
 
     #[test]
-    fn a_wrong_password_can_be_corrected() {
+    fn only_the_password_of_a_saved_database_url_can_change() {
         let dir = tempfile::tempdir().expect("a directory");
-        let url = |url| choose(dir.path(), None, url).ok().and_then(|it| it.database_url);
+        let url = |url| resolve_settings(dir.path(), None, url).ok().and_then(|it| it.database_url);
         assert!(url(Some("postgresql://u:wrong@h/d")).is_some());
         assert!(url(Some("postgresql://u:right@h/d")).is_some());
         assert_eq!(url(None).as_deref(), Some("postgresql://u:right@h/d"));
@@ -254,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_named() {
+    fn the_port_in_use_error_names_the_port() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = taken.local_addr().expect("bound");
         let said = check_port(address).expect_err("taken").to_string();

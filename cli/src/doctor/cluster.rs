@@ -3,7 +3,7 @@
 use writ_proto::v1;
 
 use super::Report;
-use crate::output::{ago, distance, span};
+use crate::output::{format_ago, format_duration, format_relative};
 
 const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
 /// A clock that is off by more gets a warning, in milliseconds.
@@ -51,7 +51,10 @@ pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply
             "When you no longer need to roll back, run `writ cluster finalize`.",
         );
     }
-    report.otherwise_ok(CHECK, format!("{voters} voters; node {} is the leader", status.leader));
+    report.pass_if_no_findings(
+        CHECK,
+        format!("{voters} voters; node {} is the leader", status.leader),
+    );
 }
 
 pub(super) fn check_nodes(report: &mut Report, reply: &v1::ListEdgesReply) {
@@ -89,7 +92,7 @@ pub(super) fn check_nodes(report: &mut Report, reply: &v1::ListEdgesReply) {
             );
         }
     }
-    report.otherwise_ok(CHECK, format!("all {} are connected", reply.edges.len()));
+    report.pass_if_no_findings(CHECK, format!("all {} are connected", reply.edges.len()));
 }
 
 /// Checks the nodes' certificates, and the client's copy of the CA, which expires at `ca_expiry`.
@@ -108,14 +111,14 @@ pub(super) fn check_certificates(
         let message = format!(
             "the certificate of {} was not renewed; its expiry is {}",
             node.id,
-            distance(node.certificate_expires_at_micros, now)
+            format_relative(node.certificate_expires_at_micros, now)
         );
         report.fail(CHECK, message, "Start the node, and look for renewal errors in its log.");
     }
     if let Some(expiry) = ca_expiry.filter(|expiry| *expiry < now + 90 * DAY_MICROS) {
         report.warn(
             CHECK,
-            format!("the expiry of the CA is {}", distance(expiry, now)),
+            format!("the expiry of the CA is {}", format_relative(expiry, now)),
             "Run `writ cluster rotate-keys`, and distribute the new ca.pem.",
         );
     }
@@ -126,7 +129,7 @@ pub(super) fn check_certificates(
             "Unless you have erased that disk, run `writ cluster rotate-keys`.",
         );
     }
-    report.otherwise_ok(CHECK, "those of the CA, the edges and the lake are valid");
+    report.pass_if_no_findings(CHECK, "those of the CA, the edges and the lake are valid");
 }
 
 pub(super) fn check_clocks(
@@ -145,7 +148,7 @@ pub(super) fn check_clocks(
         let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let message = format!(
             "the clock of {name} is {} {direction} the leader's",
-            span(ahead_ms.unsigned_abs())
+            format_duration(ahead_ms.unsigned_abs())
         );
         let severity = if ahead_ms.unsigned_abs() > SKEW_FAILURE_MS {
             super::Severity::Failure
@@ -159,7 +162,7 @@ pub(super) fn check_clocks(
             "Enable time synchronization on both machines: `timedatectl set-ntp true`.",
         );
     }
-    report.otherwise_ok(CHECK, "all agree with the leader's");
+    report.pass_if_no_findings(CHECK, "all agree with the leader's");
 }
 
 pub(super) fn check_audit(
@@ -196,7 +199,7 @@ pub(super) fn check_audit(
             let message = format!(
                 "records of {} have waited {} for the lake",
                 node.id,
-                span(node.audit_lag_ms)
+                format_duration(node.audit_lag_ms)
             );
             report.fail(
                 CHECK,
@@ -205,14 +208,19 @@ pub(super) fn check_audit(
             );
         }
     }
-    report.otherwise_ok(CHECK, format!("no record has waited longer than {}", span(LAG_MS_MAX)));
+    report.pass_if_no_findings(
+        CHECK,
+        format!("no record has waited longer than {}", format_duration(LAG_MS_MAX)),
+    );
 }
 
 pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply) {
     const CHECK: &str = "backup";
     let fix = "On a control plane machine, run `sudo -u writ writ cluster backup /var/backups/writ/$(date +%F)` every day.";
-    let last =
-        format!("the last one was made {}", ago(status.last_backup_micros, status.now_micros));
+    let last = format!(
+        "the last one was made {}",
+        format_ago(status.last_backup_micros, status.now_micros)
+    );
     match status.last_backup_micros {
         0 => report.warn(
             CHECK,
@@ -220,7 +228,7 @@ pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply)
             fix,
         ),
         at if at < status.now_micros - 2 * DAY_MICROS => report.warn(CHECK, last, fix),
-        _ => report.otherwise_ok(CHECK, last),
+        _ => report.pass_if_no_findings(CHECK, last),
     }
 }
 
@@ -242,7 +250,7 @@ pub(super) fn check_recovery(report: &mut Report, status: &v1::ClusterStatusRepl
             fix,
         );
     }
-    report.otherwise_ok(
+    report.pass_if_no_findings(
         "administrators",
         crate::commands::cluster::describe_rule(status.two_administrators),
     );
@@ -256,7 +264,7 @@ mod tests {
     const NOW: i64 = 1_000 * DAY_MICROS;
 
     /// Returns the checks that do not pass after `damage` was done to a healthy cluster.
-    fn problems(
+    fn failing_checks(
         damage: impl FnOnce(&mut v1::ClusterStatusReply, &mut v1::EdgeStatus),
     ) -> Vec<(&'static str, Severity)> {
         let mut status = v1::ClusterStatusReply {
@@ -296,24 +304,33 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_is_found_by_its_check_alone() {
+    fn each_cluster_fault_triggers_only_its_own_check() {
         use Severity::{Failure, Warning};
-        assert_eq!(problems(|_, _| {}), []);
+        assert_eq!(failing_checks(|_, _| {}), []);
         assert_eq!(
-            problems(|status, _| status.members[2].unresponsive = true),
+            failing_checks(|status, _| status.members[2].unresponsive = true),
             [("control plane", Failure)]
         );
-        assert_eq!(problems(|status, _| status.members.truncate(1)), [("control plane", Warning)]);
         assert_eq!(
-            problems(|status, _| status.last_backup_micros -= 2 * DAY_MICROS),
+            failing_checks(|status, _| status.members.truncate(1)),
+            [("control plane", Warning)]
+        );
+        assert_eq!(
+            failing_checks(|status, _| status.last_backup_micros -= 2 * DAY_MICROS),
             [("backup", Warning)]
         );
-        assert_eq!(problems(|status, _| status.now_micros += 60_000_000), [("clocks", Failure)]);
-        assert_eq!(problems(|_, edge| edge.clock_ahead_ms = -9_000), [("clocks", Warning)]);
-        assert_eq!(problems(|_, edge| edge.connected = false), [("edges and lakes", Failure)]);
-        assert_eq!(problems(|_, edge| edge.audit_lag_ms = 60_000), [("audit lag", Failure)]);
         assert_eq!(
-            problems(|_, edge| edge.certificate_expires_at_micros = NOW),
+            failing_checks(|status, _| status.now_micros += 60_000_000),
+            [("clocks", Failure)]
+        );
+        assert_eq!(failing_checks(|_, edge| edge.clock_ahead_ms = -9_000), [("clocks", Warning)]);
+        assert_eq!(
+            failing_checks(|_, edge| edge.connected = false),
+            [("edges and lakes", Failure)]
+        );
+        assert_eq!(failing_checks(|_, edge| edge.audit_lag_ms = 60_000), [("audit lag", Failure)]);
+        assert_eq!(
+            failing_checks(|_, edge| edge.certificate_expires_at_micros = NOW),
             [("certificates", Failure)]
         );
     }

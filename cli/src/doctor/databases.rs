@@ -27,7 +27,7 @@ const UNREADABLE: &str = "\
     AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')) ORDER BY 1";
 
 /// Lists the first few items, and counts the rest.
-fn some_of(items: &[String], separator: &str) -> String {
+fn abbreviate_list(items: &[String], separator: &str) -> String {
     let named =
         items.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(separator);
     match items.len().saturating_sub(NAMED_MAX) {
@@ -46,7 +46,7 @@ pub(super) fn check_environments(report: &mut Report, environments: &[v1::Enviro
     };
     let (undeclared, declared) = (names(None), names(Some(false)));
     if !declared.is_empty() {
-        report.otherwise_ok(CHECK, format!("declared unprotected: {}", declared.join(", ")));
+        report.pass_if_no_findings(CHECK, format!("declared unprotected: {}", declared.join(", ")));
     }
     if !undeclared.is_empty() {
         report.warn(
@@ -55,7 +55,7 @@ pub(super) fn check_environments(report: &mut Report, environments: &[v1::Enviro
             "Set `protected` to true or false for each, in writ.yaml or with `writ environments add`.",
         );
     }
-    report.otherwise_ok(CHECK, "every environment is protected");
+    report.pass_if_no_findings(CHECK, "every environment is protected");
 }
 
 pub(super) async fn check(
@@ -73,7 +73,7 @@ pub(super) async fn check(
     }
     let served: Vec<_> =
         databases.iter().filter_map(|it| Some((it, serving_edge(report, it, nodes)?))).collect();
-    report.otherwise_ok(REACHED, "every edge reaches the databases of its environment");
+    report.pass_if_no_findings(REACHED, "every edge reaches the databases of its environment");
     let mut is_complete = served.len() == databases.len();
     for (database, edge) in &served {
         let name = qualified(&database.environment, &database.name);
@@ -84,12 +84,12 @@ pub(super) async fn check(
         }
     }
     if is_complete {
-        report.otherwise_ok(ROLE, "can read every table, and has no dangerous attribute");
-        report.otherwise_ok(
+        report.pass_if_no_findings(ROLE, "can read every table, and has no dangerous attribute");
+        report.pass_if_no_findings(
             LoginKind::Restricted.as_str(),
             "can read the unmasked columns and nothing else",
         );
-        report.otherwise_ok(
+        report.pass_if_no_findings(
             LoginKind::Writer.as_str(),
             "can change rows, but cannot read masked columns or change tables",
         );
@@ -153,7 +153,7 @@ async fn check_roles(
             }
             continue;
         };
-        let problems = RoleState::read(&session, kind, &login.username).await?.problems();
+        let problems = RoleState::read(&session, kind, &login.username).await?.privilege_problems();
         let problems: Vec<String> =
             problems.iter().map(|it| format!("{}: {}", it.object, it.description)).collect();
         if !problems.is_empty() {
@@ -162,7 +162,7 @@ async fn check_roles(
             );
             report.fail(
                 kind.as_str(),
-                format!("{} on {name}: {}", login.username, some_of(&problems, "; ")),
+                format!("{} on {name}: {}", login.username, abbreviate_list(&problems, "; ")),
                 fix,
             );
         }
@@ -177,7 +177,7 @@ async fn check_login_role(
     role: &str,
 ) -> Result<()> {
     let quoted = format!("\"{}\"", role.replace('"', "\"\""));
-    for row in pg_client::rows(session, ATTRIBUTES).await? {
+    for row in pg_client::query_rows(session, ATTRIBUTES).await? {
         let attributes =
             ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"].into_iter().enumerate();
         for (index, attribute) in attributes.filter(|(index, _)| row.get(*index) == Some("t")) {
@@ -189,7 +189,7 @@ async fn check_login_role(
             report.add(severity, ROLE, format!("{role} on {name} has {attribute}"), fix);
         }
     }
-    let tables: Vec<String> = pg_client::rows(session, UNREADABLE)
+    let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE)
         .await?
         .iter()
         .filter_map(|row| row.get(0).map(str::to_owned))
@@ -198,7 +198,11 @@ async fn check_login_role(
         let fix = format!(
             "If people need these tables, grant {quoted} USAGE on the schema and SELECT on them."
         );
-        report.warn(ROLE, format!("{role} on {name} cannot read {}", some_of(&tables, ", ")), fix);
+        report.warn(
+            ROLE,
+            format!("{role} on {name} cannot read {}", abbreviate_list(&tables, ", ")),
+            fix,
+        );
     }
     Ok(())
 }

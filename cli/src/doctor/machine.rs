@@ -21,7 +21,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: usize = 4_096;
 
 /// Returns the reason why the service at `address` is not ready.
-async fn not_ready(address: SocketAddr, path: &str) -> Option<String> {
+async fn not_ready_reason(address: SocketAddr, path: &str) -> Option<String> {
     let url = format!("http://{address}{path}");
     let get = async {
         let client = http_client::builder(&url, None, ProxyUse::Never)?.timeout(PROBE_TIMEOUT);
@@ -40,14 +40,16 @@ async fn not_ready(address: SocketAddr, path: &str) -> Option<String> {
 }
 
 /// Runs `writ health`. An edge counts as healthy while one of its databases is down.
-pub(crate) async fn health(address: SocketAddr) -> Result<CommandOutcome> {
-    not_ready(address, "/readyz?exclude=databases")
+pub(crate) async fn run_health_check(address: SocketAddr) -> Result<CommandOutcome> {
+    not_ready_reason(address, "/readyz?exclude=databases")
         .await
-        .map_or(Ok(CommandOutcome::Done), |reason| Err(Failure::no(format!("not ready: {reason}"))))
+        .map_or(Ok(CommandOutcome::Done), |reason| {
+            Err(Failure::other(format!("not ready: {reason}")))
+        })
 }
 
 /// Returns a plane's data directory and its address for health checks.
-fn local_options(plane: Plane, path: &Path) -> Result<(PathBuf, Option<SocketAddr>)> {
+fn data_dir_and_health_addr(plane: Plane, path: &Path) -> Result<(PathBuf, Option<SocketAddr>)> {
     match plane {
         Plane::ControlPlane => {
             planes::load(path).map(|it: ControlPlaneFile| (it.data_dir, it.metrics_listen))
@@ -58,13 +60,14 @@ fn local_options(plane: Plane, path: &Path) -> Result<(PathBuf, Option<SocketAdd
 }
 
 /// Checks the services that are configured on this machine. Returns true if there is one.
-pub(super) async fn check(report: &mut Report) -> bool {
+pub(super) async fn check_local_services(report: &mut Report) -> bool {
     const CHECK: &str = "this machine";
     let planes: Vec<Plane> =
         Plane::ALL.into_iter().filter(|it| layout::config_file(it.name()).exists()).collect();
     for plane in &planes {
         let name = plane.name();
-        let (data_dir, metrics) = match local_options(*plane, &layout::config_file(name)) {
+        let (data_dir, metrics) = match data_dir_and_health_addr(*plane, &layout::config_file(name))
+        {
             Ok(options) => options,
             Err(failure) => {
                 report.fail(
@@ -86,7 +89,7 @@ pub(super) async fn check(report: &mut Report) -> bool {
             );
         }
         if let Some(address) = metrics
-            && let Some(reason) = not_ready(address, "/readyz").await
+            && let Some(reason) = not_ready_reason(address, "/readyz").await
         {
             report.fail(
                 CHECK,
@@ -97,7 +100,7 @@ pub(super) async fn check(report: &mut Report) -> bool {
     }
     if !planes.is_empty() {
         let names: Vec<&str> = planes.iter().map(|plane| plane.name()).collect();
-        report.otherwise_ok(CHECK, format!("ready: {}", names.join(", ")));
+        report.pass_if_no_findings(CHECK, format!("ready: {}", names.join(", ")));
     }
     !planes.is_empty()
 }
@@ -128,7 +131,10 @@ pub(super) async fn check_reachability(
     for message in results.iter().flatten() {
         report.warn(CHECK, message, "If clients here need it, check that the name resolves and that the firewall allows the port.");
     }
-    report.otherwise_ok(CHECK, format!("this machine reaches all {} addresses", results.len()));
+    report.pass_if_no_findings(
+        CHECK,
+        format!("this machine reaches all {} addresses", results.len()),
+    );
 }
 
 /// Returns the latest expiry of the certificates in a PEM file, in microseconds since the Unix epoch.

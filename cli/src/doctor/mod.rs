@@ -10,7 +10,7 @@ use writ_proto::v1;
 
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{OutputFormat, document, now_micros, say};
+use crate::output::{OutputFormat, now_micros, print_json, say};
 use crate::settings::ClientSettings;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ impl Report {
     }
 
     /// Records that `check` passed, unless it has found a problem.
-    fn otherwise_ok(&mut self, check: &'static str, message: impl Into<String>) {
+    fn pass_if_no_findings(&mut self, check: &'static str, message: impl Into<String>) {
         if self.0.iter().all(|finding| finding.check != check) {
             self.add(Severity::Ok, check, message, "");
         }
@@ -72,7 +72,7 @@ impl Report {
         };
         if format == OutputFormat::Json {
             let row = |it: &Finding| json!({ "status": status(it), "check": it.check, "message": it.message, "fix": it.fix });
-            return document(&self.0.iter().map(row).collect::<Value>());
+            return print_json(&self.0.iter().map(row).collect::<Value>());
         }
         for finding in &self.0 {
             say!(
@@ -95,7 +95,7 @@ impl Report {
 /// Runs `writ doctor`.
 pub(crate) async fn run(settings: &ClientSettings) -> CommandOutcome {
     let mut report = Report::default();
-    let has_services = machine::check(&mut report).await;
+    let has_services = machine::check_local_services(&mut report).await;
     if !settings.has_login() {
         let severity = if has_services { Severity::Warning } else { Severity::Failure };
         report.add(

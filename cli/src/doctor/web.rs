@@ -7,7 +7,7 @@ use writ_node::http_client::{self, ProxyUse};
 use writ_proto::v1;
 
 use super::Report;
-use crate::output::distance;
+use crate::output::format_relative;
 
 const CHECK: &str = "web certificates";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -15,7 +15,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_MICROS: i64 = 7 * 24 * 3_600 * 1_000_000;
 
 /// Returns the expiry of the certificate at `url`, in microseconds.
-async fn expiry(url: &str) -> Result<i64, String> {
+async fn fetch_cert_expiry(url: &str) -> Result<i64, String> {
     // The request has no credential, and this machine need not trust the issuer.
     let client = http_client::builder(url, None, ProxyUse::ForHttps)?
         .danger_accept_invalid_certs(true)
@@ -44,7 +44,8 @@ pub(super) async fn check_certificates(
         .map(|it| ("the MCP server", &it.url))
         .chain([("the console", &status.console_url)]);
     let servers: BTreeSet<_> = all.filter(|(_, url)| url.starts_with("https://")).collect();
-    let expiries = futures::future::join_all(servers.iter().map(|(_, url)| expiry(url))).await;
+    let expiries =
+        futures::future::join_all(servers.iter().map(|(_, url)| fetch_cert_expiry(url))).await;
     let (now, fix) = (
         status.now_micros,
         "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.",
@@ -53,12 +54,12 @@ pub(super) async fn check_certificates(
         match expiry {
             Ok(end) if end < now => report.fail(
                 CHECK,
-                format!("that of {name} at {url} expired {}", distance(end, now)),
+                format!("that of {name} at {url} expired {}", format_relative(end, now)),
                 fix,
             ),
             Ok(end) if end < now + WARNING_MICROS => report.warn(
                 CHECK,
-                format!("that of {name} at {url} expires {}", distance(end, now)),
+                format!("that of {name} at {url} expires {}", format_relative(end, now)),
                 fix,
             ),
             Ok(_) => {}
@@ -70,7 +71,7 @@ pub(super) async fn check_certificates(
         }
     }
     if !servers.is_empty() {
-        report.otherwise_ok(
+        report.pass_if_no_findings(
             CHECK,
             "none that the console or an MCP server presents expires within a week",
         );

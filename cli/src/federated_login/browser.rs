@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use writ_proto::v1;
 
 use crate::failure::{Failure, Result};
-use crate::output::note;
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The preferred port. Some providers accept only the exact redirect URI that was registered.
@@ -46,7 +46,7 @@ impl Callback {
         let bound =
             listener.and_then(|it| Ok(Self { port: it.local_addr()?.port(), listener: it }));
         bound.map_err(|error| {
-            Failure::no(format!("cannot open a local port: {error}; run `writ login --device`"))
+            Failure::other(format!("cannot open a local port: {error}; run `writ login --device`"))
         })
     }
 
@@ -58,29 +58,35 @@ impl Callback {
     ) -> Result<v1::FederatedLoginReply> {
         let v1::StartLoginReply { attempt, url, state, .. } = start;
         if self.port != CALLBACK_PORT {
-            note(&format!(
+            print_note(&format!(
                 "Port {CALLBACK_PORT} is in use. If your provider rejects the redirect URI, free that port or run `writ login --device`."
             ));
         }
         let (sender, mut redirects) = mpsc::channel(1);
-        let router = Router::new().route("/callback", get(receive)).with_state((state, sender));
+        let router =
+            Router::new().route("/callback", get(handle_redirect)).with_state((state, sender));
         let stop = CancellationToken::new();
         let server = axum::serve(self.listener, router);
         let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
         let server = tokio::spawn(server.into_future());
-        note(&format!("Log in with your browser. If it does not open, go to:\n\n    {url}\n"));
-        note("Without a browser on this machine, press Ctrl-C and run `writ login --device`.");
-        open(&url);
+        print_note(&format!(
+            "Log in with your browser. If it does not open, go to:\n\n    {url}\n"
+        ));
+        print_note(
+            "Without a browser on this machine, press Ctrl-C and run `writ login --device`.",
+        );
+        open_url(&url);
         let redirect = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await.ok().flatten();
-        let (mut parameters, succeeded) =
-            redirect.ok_or_else(|| Failure::no("the login timed out; run `writ login` again"))?;
+        let (mut parameters, succeeded) = redirect
+            .ok_or_else(|| Failure::other("the login timed out; run `writ login` again"))?;
         let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
         let result = match take("error").as_str() {
             "" => {
                 let (code, issuer) = (take("code"), take("iss"));
-                super::finish(settings, v1::FinishLoginRequest { attempt, code, issuer }).await
+                super::finish_login(settings, v1::FinishLoginRequest { attempt, code, issuer })
+                    .await
             }
-            error => Err(Failure::no(format!(
+            error => Err(Failure::other(format!(
                 "the identity provider refused the login ({error}): {}",
                 take("error_description")
             ))),
@@ -92,25 +98,33 @@ impl Callback {
     }
 }
 
-async fn receive(
+async fn handle_redirect(
     State((state, redirects)): State<(String, mpsc::Sender<Redirect>)>,
     Query(parameters): Query<HashMap<String, String>>,
 ) -> (StatusCode, Html<String>) {
     // Any web page can request this port. Only the provider knows the state.
     if parameters.get("state") != Some(&state) {
         let advice = "Open the address that your terminal shows.";
-        return (StatusCode::BAD_REQUEST, page("This page belongs to another login", advice));
+        return (
+            StatusCode::BAD_REQUEST,
+            render_page("This page belongs to another login", advice),
+        );
     }
     let (sender, succeeded) = oneshot::channel();
     let _ = redirects.send((parameters, sender)).await;
     match succeeded.await {
-        Ok(true) => (StatusCode::OK, page("You are logged in to Writ", "You can close this tab.")),
-        _ => (StatusCode::FORBIDDEN, page("The login failed", "Your terminal shows the reason.")),
+        Ok(true) => {
+            (StatusCode::OK, render_page("You are logged in to Writ", "You can close this tab."))
+        }
+        _ => (
+            StatusCode::FORBIDDEN,
+            render_page("The login failed", "Your terminal shows the reason."),
+        ),
     }
 }
 
 /// Renders a page. The texts are constants, so nothing needs escaping.
-fn page(title: &'static str, text: &'static str) -> Html<String> {
+fn render_page(title: &'static str, text: &'static str) -> Html<String> {
     Html(format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=color-scheme content='light dark'>\
          <title>{title}</title><body style='font: 1rem system-ui; margin-top: 30vh; text-align: center'>\
@@ -120,7 +134,7 @@ fn page(title: &'static str, text: &'static str) -> Html<String> {
 
 /// Opens `url` with `$BROWSER` or the desktop's default browser. A failure is ignored, because the
 /// URL has been printed.
-pub(crate) fn open(url: &str) {
+pub(crate) fn open_url(url: &str) {
     let mut command = std::env::var_os("BROWSER")
         .map_or_else(writ_node::platform::browser, tokio::process::Command::new);
     let _ =

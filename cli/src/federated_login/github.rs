@@ -8,7 +8,7 @@ use writ_node::http_client::{self, ProxyUse};
 
 use crate::failure::{Failure, Result};
 use crate::output::now_micros;
-use crate::settings::payload;
+use crate::settings::decode_jwt_payload;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const REPLY_BYTES_MAX: usize = 64 * 1024;
@@ -21,7 +21,7 @@ pub(crate) struct JobTokenSource {
     url: url::Url,
     bearer: Secret<String>,
     /// `WRIT_WORKLOAD_TOKEN`, which is used until it expires.
-    given: Option<Secret<String>>,
+    given_token: Option<Secret<String>>,
 }
 
 impl JobTokenSource {
@@ -31,22 +31,23 @@ impl JobTokenSource {
     ) -> Option<Self> {
         let mut url: url::Url = variable("ACTIONS_ID_TOKEN_REQUEST_URL")?.parse().ok()?;
         let given = variable("WRIT_WORKLOAD_TOKEN");
-        let of_given = || payload::<Value>(given.as_ref()?)?["aud"].as_str().map(str::to_owned);
+        let of_given =
+            || decode_jwt_payload::<Value>(given.as_ref()?)?["aud"].as_str().map(str::to_owned);
         url.query_pairs_mut()
             .append_pair("audience", &variable("WRIT_WORKLOAD_AUDIENCE").or_else(of_given)?);
         Some(Self {
             url,
             bearer: Secret::new(variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?),
-            given: given.map(Secret::new),
+            given_token: given.map(Secret::new),
         })
     }
 
     pub(super) async fn fetch(&self) -> Result<String> {
         let lasts = |token: &&String| {
-            payload::<Value>(token).and_then(|it| it["exp"].as_i64())
+            decode_jwt_payload::<Value>(token).and_then(|it| it["exp"].as_i64())
                 > Some(now_micros() / 1_000_000 + LEFT_SECONDS_MIN)
         };
-        if let Some(given) = self.given.as_ref().map(Secret::expose).filter(lasts) {
+        if let Some(given) = self.given_token.as_ref().map(Secret::expose).filter(lasts) {
             return Ok(given.clone());
         }
         let fetch = async {
@@ -71,7 +72,7 @@ impl JobTokenSource {
                 .ok_or_else(|| "the reply has no token".to_owned())
         };
         fetch.await.map_err(|why: String| {
-            Failure::no(format!(
+            Failure::other(format!(
                 "could not get the job's token from GitHub: {why}; the job needs `id-token: write`"
             ))
         })

@@ -7,14 +7,14 @@ mod refresh;
 
 use std::time::Duration;
 
-pub(crate) use browser::open as open_browser;
+pub(crate) use browser::open_url as open_browser;
 pub(crate) use refresh::{current_token, lock_saved_login};
 use writ_proto::v1;
 
 use crate::args::LoginArgs;
 use crate::client;
-use crate::failure::{Failure, Result, file};
-use crate::output::note;
+use crate::failure::{Failure, Result, file_error};
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The extra wait after a provider has asked for slower polling (RFC 8628, section 3.5).
@@ -33,29 +33,31 @@ pub(crate) async fn log_in(
         fresh: args.fresh,
         console: String::new(),
     };
-    let start = match client::anonymous(settings).await?.start_login(request).await {
-        Err(status) if status.code() == tonic::Code::FailedPrecondition && !is_requested(args) => {
+    let start = match client::connect_anonymous(settings).await?.start_login(request).await {
+        Err(status)
+            if status.code() == tonic::Code::FailedPrecondition && !has_sso_option(args) =>
+        {
             return Ok(None);
         }
         started => started?.into_inner(),
     };
     match callback {
         Some(callback) => callback.log_in(settings, start).await.map(Some),
-        None => with_device(settings, start).await.map(Some),
+        None => log_in_with_device_code(settings, start).await.map(Some),
     }
 }
 
 /// Returns true if `args` has an option that applies only to single sign-on.
-pub(crate) fn is_requested(args: &LoginArgs) -> bool {
+pub(crate) fn has_sso_option(args: &LoginArgs) -> bool {
     args.device || args.fresh || args.provider.is_some()
 }
 
-async fn with_device(
+async fn log_in_with_device_code(
     settings: &ClientSettings,
     start: v1::StartLoginReply,
 ) -> Result<v1::FederatedLoginReply> {
     let v1::StartLoginReply { attempt, url, user_code, interval_seconds, state: _ } = start;
-    note(&format!(
+    print_note(&format!(
         "Open this page on any device, and confirm the code {user_code}:\n\n    {url}\n"
     ));
     let mut interval = Duration::from_secs(interval_seconds.max(1).into());
@@ -63,7 +65,7 @@ async fn with_device(
     loop {
         tokio::time::sleep(interval).await;
         let request = v1::FinishLoginRequest { attempt: attempt.clone(), ..Default::default() };
-        let reply = finish(settings, request).await?;
+        let reply = finish_login(settings, request).await?;
         if !reply.token.is_empty() {
             return Ok(reply);
         }
@@ -73,11 +75,11 @@ async fn with_device(
 
 /// Opens a new connection for the call, because the control plane closes an unauthenticated
 /// connection after a few seconds.
-async fn finish(
+async fn finish_login(
     settings: &ClientSettings,
     request: v1::FinishLoginRequest,
 ) -> Result<v1::FederatedLoginReply> {
-    Ok(client::anonymous(settings).await?.finish_login(request).await?.into_inner())
+    Ok(client::connect_anonymous(settings).await?.finish_login(request).await?.into_inner())
 }
 
 /// The place from which a workload's JWT is read.
@@ -105,12 +107,14 @@ impl WorkloadToken {
         let token = match self {
             Self::Value(token) => token.expose().clone(),
             Self::GitHub(source) => source.fetch().await?,
-            Self::File(path) => std::fs::read_to_string(path).map_err(|error| file(path, error))?,
+            Self::File(path) => {
+                std::fs::read_to_string(path).map_err(|error| file_error(path, error))?
+            }
         };
-        let mut admin = client::anonymous(settings).await?;
+        let mut admin = client::connect_anonymous(settings).await?;
         let reply = admin.log_in_workload(v1::LogInWorkloadRequest { token }).await;
         let failed =
-            |status| Failure::no(format!("workload login failed: {}", Failure::from(status)));
+            |status| Failure::other(format!("workload login failed: {}", Failure::from(status)));
         Ok(reply.map_err(failed)?.into_inner().token)
     }
 }

@@ -5,8 +5,8 @@ use std::fs::File;
 use writ_proto::v1;
 
 use crate::client;
-use crate::failure::{Failure, Result, file};
-use crate::settings::{ClientSettings, SavedLogin, claims, private_path};
+use crate::failure::{Failure, Result, file_error};
+use crate::settings::{ClientSettings, SavedLogin, decode_claims, private_path};
 
 /// Locks the saved login until the result is dropped.
 ///
@@ -20,9 +20,9 @@ pub(crate) async fn lock_saved_login() -> Result<File> {
             let lock = File::create(&path)?;
             lock.lock().map(|()| lock)
         };
-        locked().map_err(|error| file(&path, error))
+        locked().map_err(|error| file_error(&path, error))
     };
-    tokio::task::spawn_blocking(lock).await.map_err(|error| Failure::no(error.to_string()))?
+    tokio::task::spawn_blocking(lock).await.map_err(|error| Failure::other(error.to_string()))?
 }
 
 /// Returns the saved token, after refreshing it if half of its lifetime has passed. If the refresh
@@ -40,30 +40,31 @@ pub(crate) async fn current_token(
         (&saved.principal, &saved.control_plane) == (&original.principal, &original.control_plane);
     let login = saved.token.clone().zip(saved.refresh_token.clone()).filter(|_| is_same);
     let (token, refresh_token) =
-        login.ok_or_else(|| Failure::no("your login has ended; run `writ login`"))?;
-    if claims(&token).is_some_and(|claims| claims.is_fresh()) {
+        login.ok_or_else(|| Failure::other("your login has ended; run `writ login`"))?;
+    if decode_claims(&token).is_some_and(|claims| claims.is_fresh()) {
         return Ok(token);
     }
     let problem = match refresh(settings, refresh_token).await {
         Ok(Ok(reply)) if !reply.token.is_empty() => {
             (saved.token, saved.refresh_token) =
                 (Some(reply.token.clone()), Some(reply.refresh_token));
-            return saved.keep().map(|()| reply.token);
+            return saved.save().map(|()| reply.token);
         }
         Ok(Ok(reply)) => {
-            SavedLogin { refresh_token: Some(reply.refresh_token), ..saved }.keep()?;
-            Failure::no(reply.problem)
+            SavedLogin { refresh_token: Some(reply.refresh_token), ..saved }.save()?;
+            Failure::other(reply.problem)
         }
         Ok(Err(refused)) if refused.code() == tonic::Code::PermissionDenied => {
-            SavedLogin { token: None, refresh_token: None, ..saved }.keep()?;
+            SavedLogin { token: None, refresh_token: None, ..saved }.save()?;
             return Err(refused.into());
         }
         Ok(Err(status)) => status.into(),
         Err(unreachable) => unreachable,
     };
-    let still_valid = claims(&token).is_some_and(|claims| claims.is_valid()).then_some(token);
+    let still_valid =
+        decode_claims(&token).is_some_and(|claims| claims.is_valid()).then_some(token);
     still_valid.ok_or_else(|| {
-        Failure::no(format!("your token has expired and cannot be renewed now: {problem}"))
+        Failure::other(format!("your token has expired and cannot be renewed now: {problem}"))
     })
 }
 
@@ -72,7 +73,7 @@ async fn refresh(
     settings: &ClientSettings,
     refresh_token: String,
 ) -> Result<std::result::Result<v1::FederatedLoginReply, tonic::Status>> {
-    let mut admin = client::anonymous(settings).await?;
+    let mut admin = client::connect_anonymous(settings).await?;
     let reply = admin.refresh_login(v1::RefreshLoginRequest { refresh_token }).await;
     Ok(reply.map(tonic::Response::into_inner))
 }

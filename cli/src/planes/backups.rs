@@ -10,7 +10,7 @@ use crate::settings::ClientSettings;
 
 /// Backs up the control plane that runs on this machine.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn make(
+pub(crate) async fn create(
     settings: &ClientSettings,
     config: &ControlPlaneFile,
     file: &Path,
@@ -19,7 +19,7 @@ pub(crate) async fn make(
     use writ_control_plane::backup::{BackupWriter, keep_recovery_key, note_backup};
     use writ_proto::v1;
 
-    let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
+    let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
     crate::setup::layout::check_owner(&config.data_dir)?;
     if let Some(missing) = file.parent().filter(|it| *it != Path::new("") && !it.is_dir()) {
         return Err(failed(&format!(
@@ -30,7 +30,7 @@ pub(crate) async fn make(
     let mut backup =
         BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
     let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());
-    let machine = super::with_proof(config, proof.map_err(|e| failed(&e))?);
+    let machine = super::settings_with_proof(config, proof.map_err(|e| failed(&e))?);
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await? {
@@ -43,20 +43,20 @@ pub(crate) async fn make(
     let text = format!("{} contains the keys and the log up to event {last}", file.display());
     match &key {
         Some(key) if settings.format == OutputFormat::Table => {
-            crate::output::note(&text);
-            crate::output::note(
+            crate::output::print_note(&text);
+            crate::output::print_note(
                 "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
             );
             crate::output::say!("{}", key.expose());
         }
-        _ => crate::output::sentence(settings.format, &text, &value),
+        _ => crate::output::print_result(settings.format, &text, &value),
     }
     // Store the key only after it has been shown.
     if let Some(key) = key {
         keep_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
     if let Err(error) = note_backup(&config.data_dir) {
-        crate::output::note(&format!(
+        crate::output::print_note(&format!(
             "The backup is complete, but its time could not be recorded: {error}"
         ));
     }
@@ -75,10 +75,10 @@ pub(crate) async fn restore(
     use writ_control_plane::backup::{LakeEndpoint, RestoreSummary, UnprovenEvents, restore};
 
     use crate::failure::Failure;
-    use crate::output::moment;
+    use crate::output::format_time;
 
     crate::setup::layout::check_owner(&config.data_dir)?;
-    let key = crate::commands::auth::paste("recovery key")?;
+    let key = crate::commands::auth::read_secret_from_stdin("recovery key")?;
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())
     })?;
@@ -86,9 +86,9 @@ pub(crate) async fn restore(
     let lake = address.map(|address| LakeEndpoint { address, node_id });
     let restored =
         restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
-    let restored = restored.map_err(|e| Failure::no(e.to_string()))?;
+    let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
     let RestoreSummary { cluster, last, at, epoch, later, unproven } = restored;
-    let (at, dir) = (moment(at.0), config.data_dir.display());
+    let (at, dir) = (format_time(at.0), config.data_dir.display());
     let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
         serde_json::json!({ "source": source, "first_event": first, "last_event": last })
     });
@@ -113,13 +113,13 @@ pub(crate) async fn restore(
         "Restored {cluster} into {dir}, up to event {last} of {at}.\n{came}.\n\
          Start the control plane. Edges and the lake reconnect automatically at its previous address"
     );
-    crate::output::sentence(settings.format, &text, &value);
+    crate::output::print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn make(
+pub(crate) async fn create(
     _settings: &ClientSettings,
     _config: &ControlPlaneFile,
     _file: &Path,
@@ -141,18 +141,21 @@ pub(crate) async fn restore(
 
 /// Declares that the control plane on this machine was started from an older copy.
 #[cfg(feature = "control-plane")]
-pub(crate) fn declare(settings: &ClientSettings, config: Option<&Path>) -> Result<CommandOutcome> {
+pub(crate) fn declare_restored(
+    settings: &ClientSettings,
+    config: Option<&Path>,
+) -> Result<CommandOutcome> {
     let ControlPlaneFile { data_dir, .. } = super::load_or_standard(config)?;
     crate::setup::layout::check_owner(&data_dir)?;
     writ_control_plane::backup::declare_restore(&data_dir)
-        .map_err(|error| crate::failure::file(&data_dir, error))?;
+        .map_err(|error| crate::failure::file_error(&data_dir, error))?;
     let text = "the restore is declared; for a day, this node recovers the newer configuration of the edges";
-    crate::output::sentence(settings.format, text, &serde_json::json!({ "declared": true }));
+    crate::output::print_result(settings.format, text, &serde_json::json!({ "declared": true }));
     Ok(CommandOutcome::Done)
 }
 
 #[cfg(not(feature = "control-plane"))]
-pub(crate) fn declare(
+pub(crate) fn declare_restored(
     _settings: &ClientSettings,
     _config: Option<&Path>,
 ) -> Result<CommandOutcome> {

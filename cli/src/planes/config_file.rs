@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
 use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
-use crate::failure::{Failure, Result, file, nearest, with_suggestion};
+use crate::failure::{Failure, Result, closest_spelling, file_error, with_suggestion};
 use crate::setup::layout;
 
 /// A configuration file whose options can be overridden by environment variables.
@@ -73,8 +73,8 @@ impl ConfigFile for WorkerFile {
 /// Reads a configuration file and applies the overrides from environment variables.
 pub(crate) fn load<T: ConfigFile>(path: &Path) -> Result<T> {
     let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::usage(file(path, error).to_string()))?;
-    parse(&text, variables())
+        .map_err(|error| Failure::usage(file_error(path, error).to_string()))?;
+    parse(&text, env_variables())
         .map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
 }
 
@@ -84,13 +84,13 @@ pub(crate) fn load_or_standard<T: ConfigFile>(path: Option<&Path>) -> Result<T> 
     if path.is_some() || standard.try_exists().unwrap_or(true) {
         return load(path.unwrap_or(&standard));
     }
-    parse("", variables()).map_err(|problem| {
+    parse("", env_variables()).map_err(|problem| {
         let path = standard.display();
         Failure::usage(format!("{path} does not exist, and the environment is not enough ({problem}); run `writ init` or `writ join`, or pass --config"))
     })
 }
 
-fn variables() -> impl Iterator<Item = (String, String)> {
+fn env_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
 }
@@ -111,10 +111,10 @@ fn parse<T: ConfigFile>(
         let Some(option) = variable.strip_prefix(&prefix).map(str::to_lowercase) else { continue };
         let options = T::options();
         if options.contains(&option.as_str()) {
-            let mut readings = readings(&value);
+            let mut readings = candidate_values(&value);
             table.extend(readings.next().map(|first| (option.clone(), first)));
             other_readings.push((option, readings));
-        } else if let Some(meant) = nearest(&option, options.iter().copied()) {
+        } else if let Some(meant) = closest_spelling(&option, options.iter().copied()) {
             // Other variables share the prefix, such as those that Kubernetes sets for a service.
             return Err(format!(
                 "unknown variable {variable}; did you mean {prefix}{}?",
@@ -142,7 +142,7 @@ fn parse<T: ConfigFile>(
 
 /// Returns the values that a variable's text can mean, in order: TOML, a string, and a list that is
 /// separated by commas. The option's type decides.
-fn readings(text: &str) -> impl Iterator<Item = Value> + use<> {
+fn candidate_values(text: &str) -> impl Iterator<Item = Value> + use<> {
     let as_toml = toml::from_str::<toml::Table>(&format!("value = {text}")).ok();
     let as_list: Vec<&str> = text.split(',').map(str::trim).collect();
     as_toml
@@ -195,7 +195,7 @@ mod tests {
         ca_file = "/ca.pem"
     "#;
 
-    fn lake(text: &str, variables: &[(&str, &str)]) -> std::result::Result<LakeFile, String> {
+    fn parse_lake(text: &str, variables: &[(&str, &str)]) -> std::result::Result<LakeFile, String> {
         parse(text, variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
     }
 
@@ -212,7 +212,7 @@ mod tests {
             ("WRIT_LAKE_DIR", "/d"),
             ("WRIT_LAKE_PORT", "tcp://10.0.0.1:7402"),
         ];
-        let lake = lake(LAKE, &variables).expect("a configuration");
+        let lake = parse_lake(LAKE, &variables).expect("a configuration");
         assert_eq!((lake.sql_listen.port(), lake.ingest_listen.port()), (9, 1));
         assert_eq!(
             (lake.host_names, lake.workers),
@@ -222,9 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_fix() {
+    fn config_errors_name_the_location_or_suggest_a_spelling() {
         let problem = |text: &str, variables| {
-            lake(&format!("{LAKE}{text}"), variables).expect_err("a mistake")
+            parse_lake(&format!("{LAKE}{text}"), variables).expect_err("a mistake")
         };
         assert_eq!(
             problem("sql_lisen = 1", &[]),

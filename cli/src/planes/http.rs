@@ -8,26 +8,28 @@ use writ_control_plane::app::{ConsoleBackend, ConsoleConfig, ConsoleFactory, Htt
 
 use super::ControlPlaneFile;
 use super::http_options::{ListenerOptions, public_origin};
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 
 /// Returns the settings of the SCIM listener and of the console.
-pub(super) fn listeners(
+pub(super) fn listener_configs(
     file: &ControlPlaneFile,
 ) -> Result<(Option<HttpConfig>, Option<ConsoleConfig>)> {
     let tls = (file.http_cert_file.clone(), file.http_key_file.clone());
     let options = ListenerOptions {
         prefix: "http",
-        files: tls,
+        tls_files: tls,
         is_plaintext: file.http_plaintext,
         trusted_proxies: file.trusted_proxies.clone(),
     };
-    let scim =
-        file.http_listen.map(|listen| options.listener("http_listen", listen)).transpose()?;
+    let scim = file
+        .http_listen
+        .map(|listen| options.listener_config("http_listen", listen))
+        .transpose()?;
     let console = match (file.console_listen, &file.console_url) {
         (None, None) => None,
         (None, Some(_)) => return Err(Failure::usage("console_url needs console_listen")),
         (Some(listen), url) => {
-            let http = options.listener("console_listen", listen)?;
+            let http = options.listener_config("console_listen", listen)?;
             let url = public_origin("console_url", url.as_deref(), &http, &file.host_names)?;
             Some(ConsoleConfig { http, url })
         }
@@ -44,7 +46,7 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
         parsed.ok_or_else(|| Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")))
     };
     let lake = config.lake_sql.as_ref().map(address).transpose()?;
-    let program = std::env::current_exe().map_err(|error| file(Path::new("writ"), error))?;
+    let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let export_dir = config.data_dir.join("console-exports");
     Ok(Arc::new(move |backend| {
         let ConsoleBackend { url, admin_service, proof, ca_file } = backend;

@@ -14,16 +14,16 @@ use crate::failure::{Failure, Result};
 pub(super) struct ListenerOptions {
     pub(super) prefix: &'static str,
     /// The certificate chain and the private key.
-    pub(super) files: (Option<PathBuf>, Option<PathBuf>),
+    pub(super) tls_files: (Option<PathBuf>, Option<PathBuf>),
     pub(super) is_plaintext: bool,
     pub(super) trusted_proxies: Vec<String>,
 }
 
 impl ListenerOptions {
     /// Returns the settings of the listener whose address is in `option`.
-    pub(super) fn listener(&self, option: &str, listen: SocketAddr) -> Result<HttpConfig> {
+    pub(super) fn listener_config(&self, option: &str, listen: SocketAddr) -> Result<HttpConfig> {
         let prefix = self.prefix;
-        let tls = match self.files.clone() {
+        let tls = match self.tls_files.clone() {
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (None, None) if self.is_plaintext || listen.ip().is_loopback() => None,
             _ => {
@@ -47,12 +47,12 @@ pub(super) fn public_origin(
     host_names: &[String],
 ) -> Result<String> {
     match (given, &http.tls, host_names.first()) {
-        (Some(url), ..) => origin(option, url),
+        (Some(url), ..) => parse_origin(option, url),
         (None, Some(_), Some(host)) => {
-            origin(option, &format!("https://{host}:{}", http.listen.port()))
+            parse_origin(option, &format!("https://{host}:{}", http.listen.port()))
         }
         (None, None, _) if http.listen.ip().is_loopback() => {
-            origin(option, &format!("http://{}", http.listen))
+            parse_origin(option, &format!("http://{}", http.listen))
         }
         _ => Err(Failure::usage(format!(
             "set {option} to the address that clients use, such as https://writ.example.com"
@@ -61,7 +61,7 @@ pub(super) fn public_origin(
 }
 
 /// Returns true if a credential may be sent to `url`: it uses TLS or stays on this machine.
-pub(crate) fn is_secure(url: &Url) -> bool {
+pub(crate) fn is_tls_or_loopback(url: &Url) -> bool {
     let is_local = match url.host() {
         Some(Host::Ipv4(ip)) => ip.is_loopback(),
         Some(Host::Ipv6(ip)) => ip.is_loopback(),
@@ -71,14 +71,15 @@ pub(crate) fn is_secure(url: &Url) -> bool {
 }
 
 /// Returns the URL as a browser writes it in the `Origin` header.
-pub(super) fn origin(option: &str, text: &str) -> Result<String> {
-    let url = Url::parse(text).ok().filter(|url| url.path() == "/" && is_secure(url)).ok_or_else(
-        || {
+pub(super) fn parse_origin(option: &str, text: &str) -> Result<String> {
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| url.path() == "/" && is_tls_or_loopback(url))
+        .ok_or_else(|| {
             Failure::usage(format!(
                 "invalid {option} {text}; use https://HOST or https://HOST:PORT, without a path"
             ))
-        },
-    )?;
+        })?;
     Ok(url.origin().ascii_serialization())
 }
 
@@ -89,15 +90,15 @@ mod tests {
     #[test]
     fn a_console_url_is_an_https_origin() {
         assert_eq!(
-            origin("console_url", "https://Writ.example.com:443/"),
+            parse_origin("console_url", "https://Writ.example.com:443/"),
             Ok("https://writ.example.com".to_owned())
         );
         assert_eq!(
-            origin("console_url", "http://127.0.0.1:7408"),
+            parse_origin("console_url", "http://127.0.0.1:7408"),
             Ok("http://127.0.0.1:7408".to_owned())
         );
         for url in ["http://writ.example.com", "https://example.com/writ", "writ.example.com"] {
-            assert!(origin("console_url", url).is_err(), "{url}");
+            assert!(parse_origin("console_url", url).is_err(), "{url}");
         }
     }
 }

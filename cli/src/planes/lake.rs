@@ -19,10 +19,10 @@ use writ_node::NodeConfig;
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};
-use super::{LakeFile, WorkerFile, asked_to_end, load_or_standard, sd_notify};
+use super::{LakeFile, WorkerFile, load_or_standard, sd_notify, wait_for_stop_signal};
 use crate::args::EraseArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{ProgressReporter, sentence};
+use crate::output::{ProgressReporter, print_result};
 use crate::settings::ClientSettings;
 use crate::setup::layout::check_owner;
 
@@ -30,7 +30,7 @@ use crate::setup::layout::check_owner;
 /// erasure and in every later snapshot of the table.
 const REASON_BYTES_MAX: usize = 500;
 
-fn config(file: LakeFile) -> Result<LakeConfig> {
+fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
     let bucket = file.bucket.as_deref().map(Bucket::open).transpose();
     let share_bytes = file.worker_share_bytes.unwrap_or(SHARE_BYTES);
     Ok(LakeConfig {
@@ -59,17 +59,21 @@ pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
     // `/proc/self/exe` is this binary, even if an upgrade has replaced the file on disk.
     let program =
         SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
-    let running =
-        app::start(config(file)?, LakePorts { clock: clock(), sql: SqlHost::Process(program) })
-            .await
-            .map_err(|e| Failure::no(format!("lake: {e}")))?;
+    let running = app::start(
+        config_from_file(file)?,
+        LakePorts { clock: clock(), sql: SqlHost::Process(program) },
+    )
+    .await
+    .map_err(|e| Failure::other(format!("lake: {e}")))?;
     Ok(RunningPlane::Lake(Box::new(running)))
 }
 
 /// Runs the SQL process for the lake that spawned this process.
-pub(crate) async fn run_sql(tables: &Path) -> Result<CommandOutcome> {
+pub(crate) async fn run_sql_process(tables: &Path) -> Result<CommandOutcome> {
     let served = sql_process::serve(tables).await;
-    served.map(|()| CommandOutcome::Done).map_err(|e| Failure::no(format!("lake SQL process: {e}")))
+    served
+        .map(|()| CommandOutcome::Done)
+        .map_err(|e| Failure::other(format!("lake SQL process: {e}")))
 }
 
 /// Runs a worker until it receives a shutdown signal.
@@ -95,19 +99,19 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         join_token,
         data_dir,
     };
-    let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
+    let failed = |error: &dyn std::fmt::Display| Failure::other(format!("worker: {error}"));
     sql_process::set_process_name("writ");
     sql_process::limit_memory().map_err(|error| failed(&error))?;
     let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
-    running.on_stuck(begin_anew).map_err(|error| failed(&error))?;
+    running.on_stuck(reexec_self).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
-    sd_notify::ready();
-    asked_to_end().await.map(|()| CommandOutcome::Done)
+    sd_notify::notify_ready();
+    wait_for_stop_signal().await.map(|()| CommandOutcome::Done)
 }
 
 /// Re-executes this program with its original arguments.
-fn begin_anew() {
+fn reexec_self() {
     tracing::warn!(
         "a statement kept running after it was ended, or used too much memory; restarting the worker"
     );
@@ -118,7 +122,7 @@ fn begin_anew() {
     std::process::exit(1)
 }
 
-fn parsed<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<Option<T>> {
+fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<Option<T>> {
     text.map(|text| text.parse().map_err(|error: T::Err| Failure::usage(error.to_string())))
         .transpose()
 }
@@ -134,30 +138,30 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     let file: LakeFile = load_or_standard(file.as_deref())?;
     check_owner(&file.data_dir)?;
     let of = ErasureFilter {
-        principal: parsed(principal.as_ref())?,
-        environment: parsed(environment.as_ref())?,
-        statement: parsed(statement.as_ref())?,
-        before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
+        principal: parse_optional(principal.as_ref())?,
+        environment: parse_optional(environment.as_ref())?,
+        statement: parse_optional(statement.as_ref())?,
+        before: parse_optional(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
-    let (storage, progress) = (config(file)?.storage_config(), ProgressReporter::new());
-    let looked = |done, all| progress.say("scanned up to record", done, all);
+    let (storage, progress) = (config_from_file(file)?.storage_config(), ProgressReporter::new());
+    let looked = |done, all| progress.report("scanned up to record", done, all);
     let eraser = Eraser::find_records(&storage, (of, now()), &looked).await;
-    let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;
+    let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
     let tally = eraser.counts();
     if *yes {
-        let erased = |done, all| progress.say("erased up to record", done, all);
+        let erased = |done, all| progress.report("erased up to record", done, all);
         let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
         done.map_err(|error| {
-            Failure::no(format!("{error}; run the same command again to resume"))
+            Failure::other(format!("{error}; run the same command again to resume"))
         })?;
     }
     let ErasureCounts { erasable, legacy: earlier, approvals } = tally;
     let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
-    sentence(settings.format, &said(tally, *yes), &json);
+    print_result(settings.format, &describe_erasure(tally, *yes), &json);
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
-fn said(
+fn describe_erasure(
     ErasureCounts { erasable, legacy: earlier, approvals }: ErasureCounts,
     is_done: bool,
 ) -> String {

@@ -9,7 +9,7 @@ use super::ControlPlaneFile;
 use crate::args::Plane;
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::sentence;
+use crate::output::print_result;
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
@@ -20,19 +20,21 @@ const PROMOTE_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns client settings that prove access to this node's keys.
 #[cfg(feature = "control-plane")]
-fn as_member(config: &ControlPlaneFile) -> Result<ClientSettings> {
+fn member_settings(config: &ControlPlaneFile) -> Result<ClientSettings> {
     let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
-    Ok(super::with_proof(
+    Ok(super::settings_with_proof(
         config,
-        proof.map_err(|error| crate::failure::Failure::no(error.to_string()))?,
+        proof.map_err(|error| crate::failure::Failure::other(error.to_string()))?,
     ))
 }
 
 /// Issues a join token for a new node. Runs on an existing node.
 pub(crate) async fn issue_token(config: &ControlPlaneFile, valid_ms: u64) -> Result<IssuedToken> {
-    let machine = as_member(config)?;
-    let invited =
-        client::cluster(&machine).await?.invite_node(v1::InviteNodeRequest { valid_ms }).await?;
+    let machine = member_settings(config)?;
+    let invited = client::connect_cluster(&machine)
+        .await?
+        .invite_node(v1::InviteNodeRequest { valid_ms })
+        .await?;
     let v1::InviteNodeReply { join_token, expires_at_micros, cluster } = invited.into_inner();
     let details = v1::TokenDetails {
         cluster,
@@ -53,7 +55,7 @@ pub(crate) async fn invite(
         token.text,
         token.expires_at()
     );
-    sentence(settings.format, &text, &token.to_json());
+    print_result(settings.format, &text, &token.to_json());
     Ok(CommandOutcome::Done)
 }
 
@@ -66,7 +68,7 @@ async fn join_as_learner(
 ) -> Result<u64> {
     use crate::failure::Failure;
 
-    let failed = |error: writ_control_plane::JoinError| Failure::no(error.to_string());
+    let failed = |error: writ_control_plane::JoinError| Failure::other(error.to_string());
     if config.host_names.is_empty() {
         return Err(Failure::usage(
             "host_names is empty: set the name at which the other nodes reach this node",
@@ -74,7 +76,7 @@ async fn join_as_learner(
     }
     let joining = writ_control_plane::PendingJoin::new(&config.data_dir).map_err(failed)?;
     let request = joining.request(token, config.address());
-    let reply = client::joining(cluster).await?.join_cluster(request).await?.into_inner();
+    let reply = client::connect_to_join(cluster).await?.join_cluster(request).await?.into_inner();
     joining.finish(&reply).map_err(failed)
 }
 
@@ -85,12 +87,16 @@ pub(crate) async fn join(
 ) -> Result<CommandOutcome> {
     #[cfg(feature = "server")]
     crate::setup::layout::check_owner(&config.data_dir)?;
-    let id =
-        join_as_learner(settings, config, &crate::commands::auth::paste("join token")?).await?;
+    let id = join_as_learner(
+        settings,
+        config,
+        &crate::commands::auth::read_secret_from_stdin("join token")?,
+    )
+    .await?;
     let text = format!(
         "this is node {id}. Start its control plane to replicate the log, then run `writ cluster promote {id}` to make it a voter"
     );
-    sentence(settings.format, &text, &serde_json::json!({ "node": id }));
+    print_result(settings.format, &text, &serde_json::json!({ "node": id }));
     Ok(CommandOutcome::Done)
 }
 
@@ -114,7 +120,10 @@ pub(super) async fn become_voter(config: ControlPlaneFile) {
         return;
     };
     let promote = async || -> Result<()> {
-        client::cluster(&as_member(&config)?).await?.promote_node(v1::NodeRequest { id }).await?;
+        client::connect_cluster(&member_settings(&config)?)
+            .await?
+            .promote_node(v1::NodeRequest { id })
+            .await?;
         Ok(())
     };
     while let Err(failure) = promote().await {
@@ -126,7 +135,7 @@ pub(super) async fn become_voter(config: ControlPlaneFile) {
 }
 
 #[cfg(not(feature = "control-plane"))]
-fn as_member(_config: &ControlPlaneFile) -> Result<ClientSettings> {
+fn member_settings(_config: &ControlPlaneFile) -> Result<ClientSettings> {
     Err(super::startup::absent("control-plane"))
 }
 
@@ -137,18 +146,18 @@ async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str)
 
 /// Returns the settings with which this machine turns off the two-administrator rule.
 #[cfg(feature = "control-plane")]
-pub(crate) fn for_recovery(config: Option<&std::path::Path>) -> Result<ClientSettings> {
+pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<ClientSettings> {
     let config: ControlPlaneFile = super::load_or_standard(config)?;
     let proof = writ_control_plane::recovery_proof(&config.data_dir, super::startup::now());
     let failed = |error| {
-        crate::failure::Failure::no(format!(
+        crate::failure::Failure::other(format!(
             "{error}; run this on a control plane machine, as the service's user"
         ))
     };
-    Ok(super::with_proof(&config, proof.map_err(failed)?))
+    Ok(super::settings_with_proof(&config, proof.map_err(failed)?))
 }
 
 #[cfg(not(feature = "control-plane"))]
-pub(crate) fn for_recovery(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
+pub(crate) fn recovery_settings(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
     Err(super::startup::absent("control-plane"))
 }

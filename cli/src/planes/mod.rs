@@ -26,7 +26,7 @@ mod workload;
 #[cfg(feature = "edge")]
 pub(crate) use config_file::CredentialLists;
 pub(crate) use config_file::{load, load_or_standard};
-pub(crate) use http_options::is_secure;
+pub(crate) use http_options::is_tls_or_loopback;
 pub(crate) use options::{
     BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile, sessions_per_agent_max,
 };
@@ -34,15 +34,18 @@ pub(crate) use startup::RunningPlane;
 
 /// Returns client settings that authenticate with a proof of access to the control plane's keys.
 /// The proof allows inviting `id`.
-pub(crate) fn on_its_machine(config: &ControlPlaneFile, id: &str) -> Result<ClientSettings> {
+pub(crate) fn machine_proof_settings(
+    config: &ControlPlaneFile,
+    id: &str,
+) -> Result<ClientSettings> {
     let id = id.parse::<PrincipalId>().map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(with_proof(config, startup::machine_proof(&config.data_dir, &id)?))
+    Ok(settings_with_proof(config, startup::machine_proof(&config.data_dir, &id)?))
 }
 
 /// Returns client settings that present `proof` to the control plane described by `config`.
-fn with_proof(config: &ControlPlaneFile, proof: String) -> ClientSettings {
+fn settings_with_proof(config: &ControlPlaneFile, proof: String) -> ClientSettings {
     let url = format!("https://{}", config.address());
-    ClientSettings::of(url, config.data_dir.join("ca.pem"), proof)
+    ClientSettings::from_parts(url, config.data_dir.join("ca.pem"), proof)
 }
 
 /// Runs a control plane node until it receives a shutdown signal.
@@ -51,7 +54,7 @@ pub(crate) async fn run_control_plane(config: Option<&Path>) -> Result<CommandOu
     workload::join_cluster(&file).await?;
     let running = startup::start_control_plane(file.clone()).await?;
     tokio::spawn(members::become_voter(file));
-    until_ended(running).await
+    run_until_shutdown(running).await
 }
 
 /// Runs an edge until it receives a shutdown signal.
@@ -71,7 +74,7 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
         file.join_token =
             Some(workload::join_token(&file.control_plane, &file.ca_file, token_file).await?);
     }
-    until_ended(startup::start_edge(file).await?).await
+    run_until_shutdown(startup::start_edge(file).await?).await
 }
 
 async fn run_lake_server(mut file: LakeFile) -> Result<CommandOutcome> {
@@ -81,7 +84,7 @@ async fn run_lake_server(mut file: LakeFile) -> Result<CommandOutcome> {
         file.join_token =
             Some(workload::join_token(&file.control_plane, &file.ca_file, token_file).await?);
     }
-    until_ended(lake::start(file).await?).await
+    run_until_shutdown(lake::start(file).await?).await
 }
 
 /// Runs a lake or a worker until it receives a shutdown signal, or erases records in a stopped
@@ -108,26 +111,27 @@ pub(crate) async fn start(plane: Plane, config: &Path) -> Result<RunningPlane> {
     }
 }
 
-async fn until_ended(mut running: RunningPlane) -> Result<CommandOutcome> {
+async fn run_until_shutdown(mut running: RunningPlane) -> Result<CommandOutcome> {
     #[cfg(feature = "server")]
-    sd_notify::ready();
+    sd_notify::notify_ready();
     let ended = tokio::select! {
-        asked = asked_to_end() => Ok(asked?),
-        retired = running.retired() => retired,
+        asked = wait_for_stop_signal() => Ok(asked?),
+        retired = running.wait_until_replaced() => retired,
     };
     running.shutdown().await;
     ended.map(|()| CommandOutcome::Done)
 }
 
 /// Waits for SIGINT (Ctrl-C) or SIGTERM.
-pub(crate) async fn asked_to_end() -> Result<()> {
-    let failed = |error: std::io::Error| Failure::no(format!("cannot wait for signals: {error}"));
+pub(crate) async fn wait_for_stop_signal() -> Result<()> {
+    let failed =
+        |error: std::io::Error| Failure::other(format!("cannot wait for signals: {error}"));
     writ_node::platform::interrupted().await.map_err(failed)
 }
 
 /// Returns the error for a command that sets up or runs a server.
 #[cfg(not(feature = "server"))]
-pub(crate) fn client_only() -> Failure {
+pub(crate) fn client_only_error() -> Failure {
     Failure::no(
         "this is the client build of writ; run this command on a Linux machine with the server package",
     )

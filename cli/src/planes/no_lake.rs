@@ -16,7 +16,7 @@ pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::
     runtime
 }
 
-pub(crate) async fn run_sql(_tables: &Path) -> Result<CommandOutcome> {
+pub(crate) async fn run_sql_process(_tables: &Path) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }
 

@@ -13,14 +13,15 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Notifies the service manager that this process is ready. A failure is only logged, because the
 /// service manager times out by itself.
-pub(super) fn ready() {
+pub(super) fn notify_ready() {
     notify("READY=1\n");
 }
 
 /// Starts an edge that takes over from the running one, and makes it the service's main process. The
 /// old process stays in the service until its sessions have ended.
 pub(super) async fn replace_edge(config: Option<&Path>) -> Result<CommandOutcome> {
-    let failed = |error: io::Error| Failure::no(format!("could not start the new edge: {error}"));
+    let failed =
+        |error: io::Error| Failure::other(format!("could not start the new edge: {error}"));
     let directory = tempfile::tempdir().map_err(failed)?;
     let path = directory.path().join("notify");
     let readiness = tokio::net::UnixDatagram::bind(&path).map_err(failed)?;
@@ -33,7 +34,7 @@ pub(super) async fn replace_edge(config: Option<&Path>) -> Result<CommandOutcome
     let pid = edge.id().unwrap_or_default();
     tokio::select! {
         ready = readiness.recv(&mut message) => ready.map_err(failed)?,
-        _ = edge.wait() => return Err(Failure::no("the new edge did not start, and the old one keeps serving; the log says why")),
+        _ = edge.wait() => return Err(Failure::other("the new edge did not start, and the old one keeps serving; the log says why")),
     };
     notify(&format!("MAINPID={pid}\n"));
     Ok(CommandOutcome::Done)
@@ -43,12 +44,12 @@ fn notify(message: &str) {
     let Some(socket) = std::env::var(SOCKET).ok().filter(|socket| !socket.is_empty()) else {
         return;
     };
-    if let Err(error) = tell(&socket, message) {
+    if let Err(error) = send_to_socket(&socket, message) {
         tracing::warn!(%error, socket, "could not notify the service manager");
     }
 }
 
-fn tell(socket: &str, message: &str) -> io::Result<()> {
+fn send_to_socket(socket: &str, message: &str) -> io::Result<()> {
     let address = match socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_manager_is_told_by_path_or_by_name() {
+    fn notifications_reach_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("notify");
         let name = format!("writ-notify-{}", std::process::id());
@@ -71,11 +72,11 @@ mod tests {
             (path.to_string_lossy().into_owned(), UnixDatagram::bind(&path).expect("bound")),
             (format!("@{name}"), UnixDatagram::bind_addr(&abstract_name).expect("bound")),
         ] {
-            tell(&address, "READY=1\n").expect("told");
+            send_to_socket(&address, "READY=1\n").expect("told");
             let mut said = [0; 64];
             let length = manager.recv(&mut said).expect("heard");
             assert_eq!(&said[..length], b"READY=1\n");
         }
-        assert!(tell("/no/such/socket", "READY=1\n").is_err());
+        assert!(send_to_socket("/no/such/socket", "READY=1\n").is_err());
     }
 }

@@ -23,12 +23,14 @@ pub(crate) enum RunningPlane {
 impl RunningPlane {
     /// Waits until another process has replaced this one and no work is left. Fails if the
     /// plane stopped for any other reason.
-    pub(crate) async fn retired(&mut self) -> Result<()> {
+    pub(crate) async fn wait_until_replaced(&mut self) -> Result<()> {
         match self {
             #[cfg(feature = "control-plane")]
             Self::ControlPlane(running) => {
                 running.wait().await;
-                Err(Failure::no("the control plane has stopped; the last lines of its log say why"))
+                Err(Failure::other(
+                    "the control plane has stopped; the last lines of its log say why",
+                ))
             }
             #[cfg(feature = "edge")]
             Self::Edge(running) => {
@@ -36,7 +38,7 @@ impl RunningPlane {
                 Ok(())
             }
             #[cfg(feature = "lake")]
-            Self::Lake(running) => Err(Failure::no(running.wait_superseded().await.to_string())),
+            Self::Lake(running) => Err(Failure::other(running.wait_superseded().await.to_string())),
             #[allow(unreachable_patterns)]
             _ => std::future::pending().await,
         }
@@ -61,8 +63,8 @@ impl RunningPlane {
 }
 
 #[allow(dead_code)]
-pub(super) fn absent(plane: &str) -> Failure {
-    Failure::no(format!("this build has no {plane}; build it with `--features {plane}`"))
+pub(super) fn missing_feature_error(plane: &str) -> Failure {
+    Failure::other(format!("this build has no {plane}; build it with `--features {plane}`"))
 }
 
 #[cfg(any(feature = "edge", feature = "lake"))]
@@ -83,7 +85,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     use writ_control_plane::app::{
         ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, start,
     };
-    let (http, console) = super::http::listeners(&file)?;
+    let (http, console) = super::http::listener_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
         ..ControlPlanePorts::standard()
@@ -123,14 +125,14 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
             .kubernetes
             .iter()
             .flat_map(|it| &it.enroll)
-            .map(super::workload::rule)
+            .map(super::workload::enrollment_rule)
             .collect::<Result<_>>()?,
-        kubernetes: file.kubernetes.as_ref().map(super::workload::api).transpose()?,
+        kubernetes: file.kubernetes.as_ref().map(super::workload::kubernetes_api).transpose()?,
         ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
         timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
     };
     let running =
-        start(config, ports).await.map_err(|e| Failure::no(format!("control plane: {e}")))?;
+        start(config, ports).await.map_err(|e| Failure::other(format!("control plane: {e}")))?;
     Ok(RunningPlane::ControlPlane(Box::new(running)))
 }
 
@@ -138,7 +140,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
 #[cfg(feature = "control-plane")]
 pub(super) fn machine_proof(data_dir: &Path, id: &PrincipalId) -> Result<String> {
     writ_control_plane::machine_proof(data_dir, id, now())
-        .map_err(|e| Failure::no(format!("could not use the control plane's keys: {e}")))
+        .map_err(|e| Failure::other(format!("could not use the control plane's keys: {e}")))
 }
 
 /// Fails, because this build does not include the control plane.
@@ -215,10 +217,10 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let ports = EdgePorts {
         clock: clock(),
-        session_id: Arc::new(session_id),
+        session_id: Arc::new(new_session_id),
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
     };
-    let running = start(config, ports).await.map_err(|e| Failure::no(format!("edge: {e}")))?;
+    let running = start(config, ports).await.map_err(|e| Failure::other(format!("edge: {e}")))?;
     Ok(RunningPlane::Edge(Box::new(running)))
 }
 
@@ -240,7 +242,7 @@ fn vault_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::upstream::Vau
 fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>> {
     use writ_edge_proxy::mcp::{McpConfig, ServerSettings};
 
-    use super::http_options::{ListenerOptions, origin, public_origin};
+    use super::http_options::{ListenerOptions, parse_origin, public_origin};
     let Some(listen) = file.mcp_listen else {
         return file
             .mcp_url
@@ -250,21 +252,21 @@ fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>
     let files = (file.mcp_cert_file.clone(), file.mcp_key_file.clone());
     let http = ListenerOptions {
         prefix: "mcp",
-        files,
+        tls_files: files,
         is_plaintext: file.mcp_plaintext,
         trusted_proxies: file.trusted_proxies.clone(),
     }
-    .listener("mcp_listen", listen)?;
+    .listener_config("mcp_listen", listen)?;
     let given = file.mcp_url.as_deref().map(|url| url.strip_suffix("/mcp").unwrap_or(url));
     let url = format!("{}/mcp", public_origin("mcp_url", given, &http, &file.host_names)?);
     let console_url =
-        file.console_url.as_deref().map(|url| origin("console_url", url)).transpose()?;
+        file.console_url.as_deref().map(|url| parse_origin("console_url", url)).transpose()?;
     Ok(Some(McpConfig { http, settings: ServerSettings { url, console_url } }))
 }
 
 /// Generates a session ID from a ULID, which sorts by time and is unique without coordination.
 #[cfg(feature = "edge")]
-fn session_id() -> writ_model::SessionId {
+fn new_session_id() -> writ_model::SessionId {
     loop {
         let id = format!("s-{}", ulid::Ulid::new().to_string().to_lowercase());
         if let Ok(id) = id.parse() {

@@ -8,7 +8,7 @@ use writ_proto::v1;
 
 use super::ControlPlaneFile;
 use crate::client;
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 use crate::settings::ClientSettings;
 
 /// The time after which a pod gives up. Kubernetes then restarts it and shows the error.
@@ -35,21 +35,24 @@ async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     };
     tokio::select! {
         result = attempts => result,
-        ended = super::asked_to_end() => ended.and(Err(Failure::no("stopped before this node had enrolled"))),
+        ended = super::wait_for_stop_signal() => ended.and(Err(Failure::other("stopped before this node had enrolled"))),
     }
 }
 
-async fn exchange(cluster: &ClientSettings, token_file: &Path) -> Result<String> {
-    let token = std::fs::read_to_string(token_file).map_err(|error| file(token_file, error))?;
-    let reply =
-        client::joining(cluster).await?.admit_workload(v1::AdmitWorkloadRequest { token }).await?;
+async fn exchange_for_join_token(cluster: &ClientSettings, token_file: &Path) -> Result<String> {
+    let token =
+        std::fs::read_to_string(token_file).map_err(|error| file_error(token_file, error))?;
+    let reply = client::connect_to_join(cluster)
+        .await?
+        .admit_workload(v1::AdmitWorkloadRequest { token })
+        .await?;
     Ok(reply.into_inner().join_token)
 }
 
 /// Exchanges the service account token in `token_file` for a join token.
 pub(super) async fn join_token(urls: &str, ca_file: &Path, token_file: &Path) -> Result<String> {
-    let cluster = ClientSettings::of(urls.to_owned(), ca_file.to_owned(), String::new());
-    with_retries(async || exchange(&cluster, token_file).await).await
+    let cluster = ClientSettings::from_parts(urls.to_owned(), ca_file.to_owned(), String::new());
+    with_retries(async || exchange_for_join_token(&cluster, token_file).await).await
 }
 
 /// Joins the cluster if this control plane node is a new pod, unless it is the one that creates the
@@ -65,14 +68,17 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
     if creates || writ_control_plane::has_cluster_data(&config.data_dir) {
         return Ok(());
     }
-    let cluster =
-        ClientSettings::of(options.control_plane.clone(), options.ca_file.clone(), String::new());
+    let cluster = ClientSettings::from_parts(
+        options.control_plane.clone(),
+        options.ca_file.clone(),
+        String::new(),
+    );
     let join = async || {
-        let token = exchange(&cluster, &options.workload_token_file).await?;
+        let token = exchange_for_join_token(&cluster, &options.workload_token_file).await?;
         super::members::join_as_voter(&cluster, config, &token).await
     };
     with_retries(join).await.map(drop).map_err(|failure| match is_first {
-        true => Failure::no(format!(
+        true => Failure::other(format!(
             "{failure}. This node has no data, and {} shows that a cluster exists. If the whole cluster is lost, restore a backup, or delete the CA's ConfigMap to create an empty one",
             options.ca_file.display()
         )),
@@ -88,7 +94,7 @@ pub(super) async fn join_cluster(_config: &ControlPlaneFile) -> Result<()> {
 
 /// Converts an enrollment rule.
 #[cfg(feature = "control-plane")]
-pub(super) fn rule(
+pub(super) fn enrollment_rule(
     options: &super::options::EnrollOptions,
 ) -> Result<writ_control_plane::app::EnrollmentRule> {
     use writ_control_plane::app::{EnrollmentRule, TokenIssuer, WorkloadRole};
@@ -117,7 +123,7 @@ pub(super) fn rule(
     if service_account.split(':').count() != 2 {
         return Err(invalid("must name the service account as NAMESPACE:NAME"));
     }
-    let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| file(path, error));
+    let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| file_error(path, error));
     let ca_pem = options.issuer_ca_file.as_deref().map(read).transpose()?;
     let issuer = options.issuer.clone().map(|url| TokenIssuer { url, ca_pem });
     Ok(EnrollmentRule { issuer, service_account, role, name_prefix: options.name_prefix.clone() })
@@ -125,7 +131,7 @@ pub(super) fn rule(
 
 /// Returns the API server, from the variables that Kubernetes sets in every pod.
 #[cfg(feature = "control-plane")]
-pub(super) fn api(
+pub(super) fn kubernetes_api(
     options: &super::options::KubernetesOptions,
 ) -> Result<writ_control_plane::app::KubernetesApi> {
     let variable = |name: &str| {

@@ -14,7 +14,7 @@ pub(super) const LAKE_SQL: u16 = 3;
 const CONSOLE: u16 = 8;
 
 /// Returns the port at `offset` from the machine's first one.
-pub(super) fn port(machine: &MachineArgs, offset: u16) -> u16 {
+pub(super) fn port_at_offset(machine: &MachineArgs, offset: u16) -> u16 {
     machine.port_base.unwrap_or(PORT_BASE).saturating_add(offset)
 }
 
@@ -32,7 +32,7 @@ pub(super) struct NewConfig {
 impl NewConfig {
     /// Starts a file with the options that do not depend on the cluster.
     pub(super) fn new(plane: Plane, host: &str, machine: &MachineArgs) -> Self {
-        let port = |offset| port(machine, offset);
+        let port = |offset| port_at_offset(machine, offset);
         let address =
             if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
         let name = plane.name();
@@ -51,7 +51,7 @@ impl NewConfig {
         config.set("host_names", config.host_names.clone());
         let metrics_port = match plane {
             Plane::Edge => {
-                config.listen(
+                config.add_listener(
                     "listen",
                     machine.edge_port.unwrap_or(port(EDGE)),
                     Ipv4Addr::UNSPECIFIED,
@@ -61,20 +61,20 @@ impl NewConfig {
                 port(5)
             }
             Plane::ControlPlane => {
-                config.listen("listen", port(0), Ipv4Addr::UNSPECIFIED);
+                config.add_listener("listen", port(0), Ipv4Addr::UNSPECIFIED);
                 config.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
-                config.listen("console_listen", port(CONSOLE), Ipv4Addr::LOCALHOST);
+                config.add_listener("console_listen", port(CONSOLE), Ipv4Addr::LOCALHOST);
                 port(6)
             }
             Plane::Lake => {
-                config.listen("ingest_listen", port(LAKE_INGEST), Ipv4Addr::UNSPECIFIED);
-                config.listen("sql_listen", port(LAKE_SQL), Ipv4Addr::UNSPECIFIED);
+                config.add_listener("ingest_listen", port(LAKE_INGEST), Ipv4Addr::UNSPECIFIED);
+                config.add_listener("sql_listen", port(LAKE_SQL), Ipv4Addr::UNSPECIFIED);
                 port(7)
             }
         };
         config.text +=
             "# For Prometheus on another machine, use 0.0.0.0. This port has no authentication.\n";
-        config.listen("metrics_listen", metrics_port, Ipv4Addr::LOCALHOST);
+        config.add_listener("metrics_listen", metrics_port, Ipv4Addr::LOCALHOST);
         config
     }
 
@@ -82,7 +82,7 @@ impl NewConfig {
         self.text += &format!("{option} = {}\n", value.into());
     }
 
-    fn listen(&mut self, option: &str, port: u16, usual: Ipv4Addr) {
+    fn add_listener(&mut self, option: &str, port: u16, usual: Ipv4Addr) {
         let address = SocketAddr::new(self.loopback.unwrap_or(usual.into()), port);
         self.listeners.push(address);
         self.set(option, address.to_string());

@@ -5,16 +5,16 @@ use std::path::Path;
 use serde_json::json;
 use writ_proto::v1;
 
-use super::configs::{LAKE_INGEST, LAKE_SQL, NewConfig, port};
+use super::configs::{LAKE_INGEST, LAKE_SQL, NewConfig, port_at_offset};
 use super::join;
 use super::machine::{self, PendingSetup};
 use super::token::{ClusterToken, IssuedToken};
 use crate::args::{InitArgs, JoinTokenArgs, MachineArgs, Plane};
 use crate::client;
 use crate::commands::environments::default_environment;
-use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::login_key::{self, LoginKey};
-use crate::output::{note, now_micros, sentence};
+use crate::output::{now_micros, print_note, print_result};
 use crate::planes::{self, ControlPlaneFile};
 use crate::settings::{ClientSettings, SavedLogin, private_path};
 
@@ -24,14 +24,14 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
         None => &[Plane::Lake, Plane::Edge],
         Some(Plane::ControlPlane) => &[],
         Some(plane) => {
-            let token = token_for(settings, plane, &args.environment).await?;
+            let token = issue_join_token(settings, plane, &args.environment).await?;
             return join::set_up_node(settings, plane, &token, &args.machine).await;
         }
     };
     if args.machine.name.is_some() {
         return Err(Failure::usage("--name is only for `writ init edge` and `writ init lake`"));
     }
-    let host = machine::host(&args.machine)?;
+    let host = machine::public_host_name(&args.machine)?;
     let credentials = machine::ask_for_credentials(&args.machine, args.plane.is_none())?;
     let (mut config, shares_host) = control_plane_config(&host, args)?;
     let (mut setup, without_sharing) = (PendingSetup::default(), config.text.clone());
@@ -53,23 +53,28 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
             "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
         ));
     }
-    std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim(config))?;
+    std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim_data_dir(config))?;
     if args.plane.is_none() {
         setup.store_credentials(&credentials)?;
     }
     // The control plane runs in this process until the other planes have enrolled.
     let path = setup.write_config(&config)?;
     let running = planes::start(Plane::ControlPlane, &path).await?;
-    let populated =
-        machine::interruptible(populate(&mut setup, &path, others, (&host, args))).await;
+    let populated = machine::run_interruptible(enroll_admin_and_planes(
+        &mut setup,
+        &path,
+        others,
+        (&host, args),
+    ))
+    .await;
     running.shutdown().await;
     let login = populated?;
     if args.plane.is_none() {
         // C6: this machine's edge and lake have enrolled. No later node may take its name.
-        std::fs::write(&path, without_sharing).map_err(|error| file(&path, error))?;
+        std::fs::write(&path, without_sharing).map_err(|error| file_error(&path, error))?;
     }
-    keep_earlier_login()?;
-    login.keep()?;
+    back_up_saved_login()?;
+    login.save()?;
     setup.finish(&args.machine)?;
     let (url, admin) =
         (login.control_plane.unwrap_or_default(), login.principal.unwrap_or_default());
@@ -78,16 +83,17 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
         Some(_) => "add the other machines with `writ join-token`",
     };
     let text = format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next}.");
-    sentence(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
+    print_result(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
     Ok(CommandOutcome::Done)
 }
 
 /// Copies the saved login if it has a key, which may be the only way into another cluster.
-fn keep_earlier_login() -> Result<()> {
+fn back_up_saved_login() -> Result<()> {
     if SavedLogin::load()?.key.is_some() {
         let copy = private_path(&format!("login-{}.toml", now_micros() / 1_000_000))?;
-        std::fs::copy(private_path("login.toml")?, &copy).map_err(|error| file(&copy, error))?;
-        note(&format!("Your earlier login is now in {}.", copy.display()));
+        std::fs::copy(private_path("login.toml")?, &copy)
+            .map_err(|error| file_error(&copy, error))?;
+        print_note(&format!("Your earlier login is now in {}.", copy.display()));
     }
     Ok(())
 }
@@ -95,16 +101,17 @@ fn keep_earlier_login() -> Result<()> {
 /// Returns the configuration, and whether an edge or a lake will run on this machine.
 fn control_plane_config(host: &str, args: &InitArgs) -> Result<(NewConfig, bool)> {
     let lake = args.lake.clone().unwrap_or_else(|| host.to_owned());
-    let lake = machine::host(&MachineArgs { host: Some(lake), ..args.machine.clone() })?;
+    let lake =
+        machine::public_host_name(&MachineArgs { host: Some(lake), ..args.machine.clone() })?;
     let mut config = NewConfig::new(Plane::ControlPlane, host, &args.machine);
-    config.set("lake_ingest", format!("{lake}:{}", port(&args.machine, LAKE_INGEST)));
-    config.set("lake_sql", format!("{lake}:{}", port(&args.machine, LAKE_SQL)));
+    config.set("lake_ingest", format!("{lake}:{}", port_at_offset(&args.machine, LAKE_INGEST)));
+    config.set("lake_sql", format!("{lake}:{}", port_at_offset(&args.machine, LAKE_SQL)));
     config.set("first_admin", args.admin.strip_prefix("user:").unwrap_or(&args.admin));
     Ok((config, lake == host || args.plane.is_none()))
 }
 
 /// Gives the first administrator a login key, and enrolls the other planes. Returns the login.
-async fn populate(
+async fn enroll_admin_and_planes(
     setup: &mut PendingSetup,
     config_file: &Path,
     others: Vec<NewConfig>,
@@ -113,10 +120,11 @@ async fn populate(
     let config: ControlPlaneFile = planes::load(config_file)?;
     let (url, ca) = (format!("https://{}", config.address()), config.data_dir.join("ca.pem"));
     let token_file = config.data_dir.join("admin.token");
-    let token = std::fs::read_to_string(&token_file).map_err(|error| file(&token_file, error))?;
-    let settings = ClientSettings::of(url.clone(), ca.clone(), token);
+    let token =
+        std::fs::read_to_string(&token_file).map_err(|error| file_error(&token_file, error))?;
+    let settings = ClientSettings::from_parts(url.clone(), ca.clone(), token);
     let mut admin = client::connect(&settings).await.map_err(|_| {
-        Failure::no(format!(
+        Failure::other(format!(
             "this machine cannot reach itself at {url}; pass --host with a name that resolves to it"
         ))
     })?;
@@ -124,27 +132,28 @@ async fn populate(
         admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
     let invitation =
         admin.invite(v1::InviteRequest { principal: principal.clone(), valid_ms: 0 }).await?;
-    let key = LoginKey::fresh()?;
-    let token =
-        login_key::redeem(&settings, &invitation.into_inner().invitation, &key).await?.token;
+    let key = LoginKey::generate()?;
+    let token = login_key::redeem_invitation(&settings, &invitation.into_inner().invitation, &key)
+        .await?
+        .token;
     for config in others {
-        let token = token_for(&settings, config.plane, &args.environment).await?;
+        let token = issue_join_token(&settings, config.plane, &args.environment).await?;
         join::enroll(setup, config, &token, (host, None)).await?;
     }
     // The login key replaces this token.
-    std::fs::remove_file(&token_file).map_err(|error| file(&token_file, error))?;
+    std::fs::remove_file(&token_file).map_err(|error| file_error(&token_file, error))?;
     Ok(SavedLogin {
         control_plane: Some(url),
         ca: Some(ca),
         token: Some(token),
         principal: Some(principal),
-        key: Some(key.text()),
+        key: Some(key.to_hex()),
         refresh_token: None,
     })
 }
 
 /// Issues a join token. For an edge, creates its environment first if needed.
-async fn token_for(
+async fn issue_join_token(
     settings: &ClientSettings,
     plane: Plane,
     environment: &str,

@@ -9,8 +9,8 @@ use super::layout;
 use super::machine::{self, PendingSetup};
 use super::token::ClusterToken;
 use crate::args::{MachineArgs, Plane};
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::sentence;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_result;
 use crate::planes::{self, members};
 use crate::settings::ClientSettings;
 
@@ -24,7 +24,7 @@ pub(super) async fn set_up_node(
     // The other nodes already expect the lake under one name.
     let expected = token.cluster.lake_ingest.rsplit_once(':').filter(|_| plane == Plane::Lake);
     let host = args.host.clone().or(expected.map(|(host, _)| host.to_owned()));
-    let host = machine::host(&MachineArgs { host, ..args.clone() })?;
+    let host = machine::public_host_name(&MachineArgs { host, ..args.clone() })?;
     if plane == Plane::ControlPlane && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
         return Err(Failure::usage(format!(
             "{host} does not resolve; give --host a name at which all nodes, including this one, reach this machine"
@@ -37,13 +37,17 @@ pub(super) async fn set_up_node(
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
     let (config, mut setup) = (NewConfig::new(plane, &host, args), PendingSetup::default());
-    setup.claim(&config)?;
+    setup.claim_data_dir(&config)?;
     if plane == Plane::Edge {
         setup.store_credentials(&credentials)?;
     }
-    let name =
-        machine::interruptible(enroll(&mut setup, config, token, (&host, args.name.as_deref())))
-            .await?;
+    let name = machine::run_interruptible(enroll(
+        &mut setup,
+        config,
+        token,
+        (&host, args.name.as_deref()),
+    ))
+    .await?;
     setup.finish(args)?;
     let text = match plane {
         Plane::ControlPlane => format!(
@@ -55,7 +59,11 @@ pub(super) async fn set_up_node(
         ),
         Plane::Lake => format!("{host} has joined as the lake {name}."),
     };
-    sentence(settings.format, &text, &json!({ "kind": plane.name(), "node": name, "host": host }));
+    print_result(
+        settings.format,
+        &text,
+        &json!({ "kind": plane.name(), "node": name, "host": host }),
+    );
     Ok(CommandOutcome::Done)
 }
 
@@ -93,9 +101,9 @@ pub(super) async fn enroll(
             // The data directory must be empty.
             let ca_file = tempfile::NamedTempFile::new()
                 .and_then(|it| std::fs::write(&it, &ca_pem).map(|()| it));
-            let ca_file = ca_file.map_err(|error| file(&std::env::temp_dir(), error))?;
+            let ca_file = ca_file.map_err(|error| file_error(&std::env::temp_dir(), error))?;
             let cluster =
-                ClientSettings::of(token.urls(), ca_file.path().to_owned(), String::new());
+                ClientSettings::from_parts(token.urls(), ca_file.path().to_owned(), String::new());
             return Ok(members::join_as_voter(&cluster, &planes::load(&path)?, &token.secret)
                 .await?
                 .to_string());
@@ -112,7 +120,7 @@ pub(super) async fn enroll(
         join_token: Some(token.secret.clone()),
         data_dir,
     };
-    setup.write(&node.ca_file, &ca_pem, 0o644)?;
-    writ_node::enroll_or_load(&node).await.map_err(|error| Failure::no(error.to_string()))?;
+    setup.create_file(&node.ca_file, &ca_pem, 0o644)?;
+    writ_node::enroll_or_load(&node).await.map_err(|error| Failure::other(error.to_string()))?;
     Ok(node.name)
 }

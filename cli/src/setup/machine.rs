@@ -12,21 +12,21 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use super::configs::NewConfig;
 use super::layout::{self, FREE_BYTES_MIN};
 use crate::args::{MachineArgs, Plane};
-use crate::commands::auth::paste;
+use crate::commands::auth::read_secret_from_stdin;
 use crate::failure::{Failure, Result};
-use crate::output::note;
+use crate::output::print_note;
 
 /// A setup in progress. Dropping it removes what it has created.
 #[derive(Default)]
 pub(super) struct PendingSetup {
     created: Vec<PathBuf>,
     /// The data directories, which were empty. They may be mount points, so they are only emptied.
-    claimed: Vec<PathBuf>,
+    claimed_data_dirs: Vec<PathBuf>,
     planes: Vec<Plane>,
 }
 
 /// Returns the name at which others reach this machine.
-pub(super) fn host(args: &MachineArgs) -> Result<String> {
+pub(super) fn public_host_name(args: &MachineArgs) -> Result<String> {
     let own = || fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host = args.host.clone().unwrap_or_else(own).trim().to_lowercase();
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
@@ -52,25 +52,25 @@ pub(super) fn ask_for_credentials(
             ));
         }
         if path.exists() {
-            return Err(Failure::no(format!(
+            return Err(Failure::other(format!(
                 "{} already exists; omit --credential {name} to keep it",
                 path.display()
             )));
         }
-        Ok((path, read_hidden(&format!("database password for {name}"))?))
+        Ok((path, read_without_echo(&format!("database password for {name}"))?))
     };
     args.credentials.iter().map(ask).collect()
 }
 
 /// Runs `work` unless a signal interrupts it. Its [`PendingSetup`] is then dropped.
-pub(super) async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn run_interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         result = work => result,
-        ended = crate::planes::asked_to_end() => ended.and(Err(Failure::no("interrupted; nothing was set up"))),
+        ended = crate::planes::wait_for_stop_signal() => ended.and(Err(Failure::other("interrupted; nothing was set up"))),
     }
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+fn write_error(path: &Path, error: &io::Error) -> Failure {
     let fix = match error.kind() {
         ErrorKind::PermissionDenied => {
             "run this command as root, or set WRIT_ROOT to a directory of your own"
@@ -81,22 +81,22 @@ fn cannot_write(path: &Path, error: &io::Error) -> Failure {
         ErrorKind::StorageFull => "free some space",
         _ => "check that path",
     };
-    Failure::no(format!("cannot write {}: {error}; {fix}", path.display()))
+    Failure::other(format!("cannot write {}: {error}; {fix}", path.display()))
 }
 
 /// Returns the entries of a directory, except the one that a new file system has.
-fn entries(directory: &Path) -> Vec<PathBuf> {
+fn directory_entries(directory: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     all.filter(|entry| entry.file_name() != "lost+found").map(|entry| entry.path()).collect()
 }
 
 impl PendingSetup {
     /// Checks that the plane can run here, and reserves its data directory.
-    pub(super) fn claim(&mut self, config: &NewConfig) -> Result<()> {
+    pub(super) fn claim_data_dir(&mut self, config: &NewConfig) -> Result<()> {
         let name = config.plane.name();
         let (file, data_dir) = (layout::config_file(name), layout::data_dir(name));
-        if file.exists() || !entries(&data_dir).is_empty() {
-            return Err(Failure::no(format!(
+        if file.exists() || !directory_entries(&data_dir).is_empty() {
+            return Err(Failure::other(format!(
                 "the {name} is already set up on this machine; to start again, stop it, and move {} and {} away",
                 file.display(),
                 data_dir.display()
@@ -105,19 +105,19 @@ impl PendingSetup {
         for address in &config.listeners {
             TcpListener::bind(address).map_err(|error| {
                 let port = address.port();
-                Failure::no(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"))
+                Failure::other(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"))
             })?;
         }
         self.create_directory(&data_dir, 0o700)?;
-        tempfile::tempfile_in(&data_dir).map_err(|error| cannot_write(&data_dir, &error))?;
+        tempfile::tempfile_in(&data_dir).map_err(|error| write_error(&data_dir, &error))?;
         if writ_node::platform::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
-            return Err(Failure::no(format!(
+            return Err(Failure::other(format!(
                 "{} has less than {} MiB free; free some space",
                 data_dir.display(),
                 FREE_BYTES_MIN >> 20
             )));
         }
-        self.claimed.push(data_dir);
+        self.claimed_data_dirs.push(data_dir);
         self.planes.push(config.plane);
         Ok(())
     }
@@ -127,55 +127,55 @@ impl PendingSetup {
             return Ok(());
         }
         path.parent().map_or(Ok(()), |parent| self.create_directory(parent, 0o755))?;
-        fs::create_dir(path).map_err(|error| cannot_write(path, &error))?;
+        fs::create_dir(path).map_err(|error| write_error(path, &error))?;
         self.created.push(path.to_owned());
         fs::set_permissions(path, Permissions::from_mode(mode))
-            .map_err(|error| cannot_write(path, &error))
+            .map_err(|error| write_error(path, &error))
     }
 
     /// Creates a file that does not exist yet.
-    pub(super) fn write(&mut self, path: &Path, text: &str, mode: u32) -> Result<()> {
+    pub(super) fn create_file(&mut self, path: &Path, text: &str, mode: u32) -> Result<()> {
         path.parent().map_or(Ok(()), |parent| self.create_directory(parent, 0o755))?;
-        let mut file = fs::File::create_new(path).map_err(|error| cannot_write(path, &error))?;
+        let mut file = fs::File::create_new(path).map_err(|error| write_error(path, &error))?;
         self.created.push(path.to_owned());
         let written =
             io::Write::write_all(&mut file, text.as_bytes()).and_then(|()| file.sync_all());
         written
             .and_then(|()| file.set_permissions(Permissions::from_mode(mode)))
-            .map_err(|error| cannot_write(path, &error))
+            .map_err(|error| write_error(path, &error))
     }
 
     /// Writes a configuration file, which has no secrets, and returns its path.
     pub(super) fn write_config(&mut self, config: &NewConfig) -> Result<PathBuf> {
         let path = layout::config_file(config.plane.name());
-        self.write(&path, &config.text, 0o644).map(|()| path)
+        self.create_file(&path, &config.text, 0o644).map(|()| path)
     }
 
     /// Stores database passwords. In the package's directory, a new file gets the service's group.
     pub(super) fn store_credentials(&mut self, credentials: &[(PathBuf, String)]) -> Result<()> {
         self.create_directory(&layout::credentials_dir(), 0o750)?;
-        credentials.iter().try_for_each(|(path, password)| self.write(path, password, 0o640))
+        credentials.iter().try_for_each(|(path, password)| self.create_file(path, password, 0o640))
     }
 
     /// Keeps all changes, and starts the services if systemd manages them.
     pub(super) fn finish(mut self, args: &MachineArgs) -> Result<()> {
-        (self.created, self.claimed) = Default::default();
+        (self.created, self.claimed_data_dirs) = Default::default();
         let has_units = layout::custom_root().is_none() && systemctl(&["cat", "writ-edge.service"]);
         for name in self.planes.iter().map(|plane| plane.name()) {
             let (unit, config) = (format!("writ-{name}"), layout::config_file(name));
             match (has_units, args.no_start) {
-                (false, _) => note(&format!(
+                (false, _) => print_note(&format!(
                     "To start the {name}, run: writ {name} --config {}",
                     config.display()
                 )),
                 (true, true) => {
-                    note(&format!("To start the {name}, run: systemctl enable --now {unit}"))
+                    print_note(&format!("To start the {name}, run: systemctl enable --now {unit}"))
                 }
                 (true, false) if systemctl(&["enable", "--now", &unit]) => {
-                    note(&format!("Started {unit}, configured in {}.", config.display()))
+                    print_note(&format!("Started {unit}, configured in {}.", config.display()))
                 }
                 (true, false) => {
-                    return Err(Failure::no(format!(
+                    return Err(Failure::other(format!(
                         "the setup is complete, but {unit} did not start; see `journalctl -u {unit}`"
                     )));
                 }
@@ -187,7 +187,8 @@ impl PendingSetup {
 
 impl Drop for PendingSetup {
     fn drop(&mut self) {
-        for path in self.claimed.iter().flat_map(|directory| entries(directory)) {
+        for path in self.claimed_data_dirs.iter().flat_map(|directory| directory_entries(directory))
+        {
             let _ = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
         }
         for path in self.created.iter().rev() {
@@ -204,15 +205,15 @@ fn systemctl(arguments: &[&str]) -> bool {
 }
 
 /// Reads a line from standard input. A terminal does not show it.
-fn read_hidden(what: &str) -> Result<String> {
+fn read_without_echo(what: &str) -> Result<String> {
     let input = io::stdin();
     let Some(visible) = tcgetattr(&input).ok().filter(|_| input.is_terminal()) else {
-        return paste(what);
+        return read_secret_from_stdin(what);
     };
     let mut hidden = visible.clone();
     hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
     let _ = tcsetattr(&input, OptionalActions::Now, &hidden);
-    let line = paste(what);
+    let line = read_secret_from_stdin(what);
     let _ = tcsetattr(&input, OptionalActions::Now, &visible);
     line
 }

@@ -19,14 +19,14 @@ use crate::settings::ClientSettings;
 
 /// Runs `writ join`.
 pub(crate) async fn join(settings: &ClientSettings, args: JoinArgs) -> Result<CommandOutcome> {
-    let text = args.token.map_or_else(|| auth::paste("token"), Ok)?;
+    let text = args.token.map_or_else(|| auth::read_secret_from_stdin("token"), Ok)?;
     let token = ClusterToken::parse(&text)?;
     match token.plane {
         #[cfg(not(feature = "server"))]
         Some(_) => Err(crate::planes::client_only()),
         #[cfg(feature = "server")]
         Some(plane) => join::set_up_node(settings, plane, &token, &args.machine).await,
-        None if token.is_address() => {
+        None if token.is_address_only() => {
             auth::login(&token.settings_for_user(settings).await?, &LoginArgs::default()).await
         }
         None => {

@@ -22,7 +22,7 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::args::{JoinTokenArgs, Plane};
 use crate::failure::{CommandOutcome, Failure, Result, chain};
-use crate::output::{moment, note, sentence};
+use crate::output::{format_time, print_note, print_result};
 use crate::settings::{ClientSettings, private_path, write_private};
 use crate::{client, planes};
 
@@ -81,7 +81,7 @@ impl IssuedToken {
         Self { text: encode(issuer, secret, details), expires_at_micros }
     }
 
-    pub(crate) fn invitation(issuer: &ClientSettings, reply: v1::InviteReply) -> Self {
+    pub(crate) fn from_invitation(issuer: &ClientSettings, reply: v1::InviteReply) -> Self {
         let cluster = reply.cluster.map(|it| v1::ClusterAddress {
             urls: it.urls,
             ca_sha256: it.ca_sha256,
@@ -117,7 +117,7 @@ impl IssuedToken {
             replaces: replaces.clone(),
         };
         let mut admin = client::connect(settings).await?;
-        let reply = client::secret_once_approved(&mut admin, async |admin| {
+        let reply = client::fetch_approved_secret(&mut admin, async |admin| {
             admin.issue_join_token(request.clone()).await
         })
         .await?;
@@ -131,7 +131,7 @@ impl IssuedToken {
     }
 
     pub(crate) fn expires_at(&self) -> String {
-        moment(self.expires_at_micros)
+        format_time(self.expires_at_micros)
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -154,24 +154,26 @@ pub(crate) async fn print_join_tokens(
         outcome = IssuedToken::for_node(settings, *plane, args).await.map(|it| tokens.push(it));
         let (Ok(()), Some(token)) = (&outcome, tokens.last()) else { break };
         match args.kinds.len() {
-            1 => sentence(settings.format, &token.text, &token.to_json()),
+            1 => print_result(settings.format, &token.text, &token.to_json()),
             _ if is_json_list => {}
             _ => crate::output::say!("# {}\n{}\n", plane.name(), token.text),
         }
     }
     if is_json_list && !tokens.is_empty() {
-        sentence(settings.format, "", &tokens.iter().map(IssuedToken::to_json).collect());
+        print_result(settings.format, "", &tokens.iter().map(IssuedToken::to_json).collect());
     }
     if outcome.is_err() && !tokens.is_empty() {
         let missing: Vec<_> = args.kinds.iter().skip(tokens.len()).map(|it| it.name()).collect();
-        note(&format!(
+        print_note(&format!(
             "Keep these tokens. When you run the command again, name only: {}",
             missing.join(" ")
         ));
     }
     outcome?;
     let until = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
-    note(&format!("Run `writ join TOKEN` on the new machine. A token works once, until {until}."));
+    print_note(&format!(
+        "Run `writ join TOKEN` on the new machine. A token works once, until {until}."
+    ));
     Ok(CommandOutcome::Done)
 }
 
@@ -213,7 +215,7 @@ impl ClusterToken {
     }
 
     /// Returns true if the token only says where the cluster is.
-    pub(super) fn is_address(&self) -> bool {
+    pub(super) fn is_address_only(&self) -> bool {
         self.secret == ADDRESS_PREFIX
     }
 
@@ -224,7 +226,7 @@ impl ClusterToken {
 
     /// Returns the certificate in `pem` that has the token's fingerprint. C6: the other certificates
     /// are dropped, because anyone on the network could have added them.
-    fn pinned(&self, pem: &str) -> Option<String> {
+    fn find_pinned_certificate(&self, pem: &str) -> Option<String> {
         let is_pinned = |block: &&str| {
             let certificates: Vec<_> = CertificateDer::pem_slice_iter(block.as_bytes()).collect();
             matches!(&certificates[..], [Ok(der)] if digest(&SHA256, der).as_ref() == self.cluster.ca_sha256)
@@ -236,14 +238,14 @@ impl ClusterToken {
     pub(super) async fn download_ca(&self) -> Result<String> {
         let mut problems = Vec::new();
         for url in &self.cluster.urls {
-            match show_ca(url).await.map(|pem| self.pinned(&pem)) {
+            match fetch_unverified_ca(url).await.map(|pem| self.find_pinned_certificate(&pem)) {
                 Ok(Some(pem)) => return Ok(pem),
                 Ok(None) => problems
                     .push(format!("the server at {url} is not the cluster that issued this token")),
                 Err(reason) => problems.push(format!("{url} cannot be reached: {reason}")),
             }
         }
-        Err(Failure::no(format!(
+        Err(Failure::other(format!(
             "{}; check the name resolution and the firewall, or get a new token",
             problems.join("; ")
         )))
@@ -256,8 +258,11 @@ impl ClusterToken {
         current: &ClientSettings,
     ) -> Result<ClientSettings> {
         let read = |path: &Path| std::fs::read_to_string(path).ok();
-        let is_same =
-            current.ca().ok().and_then(read).is_some_and(|pem| self.pinned(&pem).is_some());
+        let is_same = current
+            .ca()
+            .ok()
+            .and_then(read)
+            .is_some_and(|pem| self.find_pinned_certificate(&pem).is_some());
         if is_same && current.control_plane().is_ok() {
             return Ok(current.clone());
         }
@@ -268,7 +273,7 @@ impl ClusterToken {
     }
 }
 
-async fn show_ca(url: &str) -> std::result::Result<String, String> {
+async fn fetch_unverified_ca(url: &str) -> std::result::Result<String, String> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| chain(&error))?;
     let tls = ClientTlsConfig::new().timeout(client::CONNECT_TIMEOUT);
     let endpoint = endpoint
@@ -281,7 +286,7 @@ async fn show_ca(url: &str) -> std::result::Result<String, String> {
     Ok(reply.map_err(|status| status.message().to_owned())?.into_inner().ca_pem)
 }
 
-/// A verifier that accepts every server. Only [`show_ca`] may use it: that call sends no secret, and
+/// A verifier that accepts every server. Only [`fetch_unverified_ca`] may use it: that call sends no secret, and
 /// its reply is checked against the fingerprint.
 #[derive(Debug)]
 struct AnyServer;
@@ -330,7 +335,7 @@ mod tests {
     use super::*;
 
     fn token(ca_sha256: Vec<u8>) -> String {
-        let issuer = ClientSettings::of(
+        let issuer = ClientSettings::from_parts(
             "https://lb:7400,https://a:7400".into(),
             "ca.pem".into(),
             String::new(),
@@ -346,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_token_is_accepted() {
+    fn a_truncated_or_altered_token_is_rejected() {
         let text = token(vec![7; 32]);
         let parsed = ClusterToken::parse(&format!("{text}\n")).expect("complete");
         assert_eq!((parsed.secret.as_str(), parsed.plane), ("writ-join-00ff", Some(Plane::Edge)));
@@ -364,7 +369,10 @@ mod tests {
             .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).expect("made").cert);
         let token = ClusterToken::parse(&token(digest(&SHA256, own.der()).as_ref().to_vec()))
             .expect("complete");
-        assert_eq!(token.pinned(&forged.pem()), None);
-        assert_eq!(token.pinned(&(forged.pem() + &own.pem() + &forged.pem())), Some(own.pem()));
+        assert_eq!(token.find_pinned_certificate(&forged.pem()), None);
+        assert_eq!(
+            token.find_pinned_certificate(&(forged.pem() + &own.pem() + &forged.pem())),
+            Some(own.pem())
+        );
     }
 }

@@ -7,13 +7,13 @@ use url::Url;
 use writ_model::Secret;
 use writ_proto::v1;
 
-use super::{find_mcp_url, start_request};
+use super::{delegation_request, find_mcp_url};
 use crate::args::{McpArgs, McpClient, McpCommand};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{document, note};
-use crate::planes::is_secure;
-use crate::settings::{ClientSettings, claims, private_path, write_private};
+use crate::output::{print_json, print_note};
+use crate::planes::is_tls_or_loopback;
+use crate::settings::{ClientSettings, decode_claims, private_path, write_private};
 
 /// Runs `writ mcp`.
 pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<CommandOutcome> {
@@ -24,15 +24,15 @@ pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<Comm
     let url = match args.url {
         Some(url) => url,
         None => {
-            let audience = claims(&token).map(|it| it.aud.to_string()).unwrap_or_default();
+            let audience = decode_claims(&token).map(|it| it.aud.to_string()).unwrap_or_default();
             let mut admin = client::connect(&settings.with_token(token.clone())).await?;
             find_mcp_url(&mut admin, audience.strip_prefix("edge/")).await?
         }
     };
-    if !Url::parse(&url).is_ok_and(|url| is_secure(&url)) {
+    if !Url::parse(&url).is_ok_and(|url| is_tls_or_loopback(&url)) {
         return Err(Failure::usage(format!("invalid MCP URL {url}; use https://HOST/mcp")));
     }
-    writ_edge_mcp::stdio::serve(url, Secret::new(token)).await.map_err(Failure::no)?;
+    writ_edge_mcp::stdio::serve(url, Secret::new(token)).await.map_err(Failure::other)?;
     // The runtime would wait for its thread that reads standard input.
     std::process::exit(0)
 }
@@ -42,13 +42,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<Comm
 /// A client restarts its servers often. The delegation is saved, so that its handles, its budget and
 /// what it has read carry over.
 async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<String> {
-    let session = settings.session().await?;
-    let caller =
-        claims(&session).ok_or_else(|| Failure::usage("the token is invalid; paste it again"))?;
+    let session = settings.session_token().await?;
+    let caller = decode_claims(&session)
+        .ok_or_else(|| Failure::usage("the token is invalid; paste it again"))?;
     if caller.delegation.is_some() {
         return Ok(session);
     }
-    let request = start_request(&args.purpose, args.valid_ms, &args.terms);
+    let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let terms =
         [settings.control_plane()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
             .join(&0);
@@ -85,21 +85,21 @@ async fn print_config(
                 find_mcp_url(&mut client::connect(settings).await?, environment.as_deref()).await?;
             json!({ "type": "http", "url": url })
         }
-        (false, _) => stdio_server([("--environment", environment), ("--agent", agent)]),
+        (false, _) => stdio_server_config([("--environment", environment), ("--agent", agent)]),
     };
     let (key, file) = match client {
         McpClient::ClaudeCode => ("mcpServers", ".mcp.json"),
         McpClient::Cursor => ("mcpServers", ".cursor/mcp.json"),
         McpClient::Vscode => ("servers", ".vscode/mcp.json"),
     };
-    document(&json!({ key: { "writ": server } }));
+    print_json(&json!({ key: { "writ": server } }));
     if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-        note(&format!("Add this to {file} in your project. It contains no secret."));
+        print_note(&format!("Add this to {file} in your project. It contains no secret."));
     }
     Ok(CommandOutcome::Done)
 }
 
-fn stdio_server(options: [(&str, Option<String>); 2]) -> Value {
+fn stdio_server_config(options: [(&str, Option<String>); 2]) -> Value {
     // An editor that was started from the desktop does not have the shell's PATH.
     let program = std::env::current_exe()
         .map_or_else(|_| "writ".to_owned(), |path| path.display().to_string());

@@ -10,8 +10,8 @@ use writ_proto::v1::command::Command;
 use crate::args::{AgentCommand, DelegationArgs};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{distance, moment, now_micros, rows, sentence};
-use crate::settings::{ClientSettings, claims};
+use crate::output::{format_relative, format_time, now_micros, print_result, print_rows};
+use crate::settings::{ClientSettings, decode_claims};
 
 /// Runs a `writ agent` subcommand.
 pub(crate) async fn run(
@@ -25,7 +25,7 @@ pub(crate) async fn run(
     }
 }
 
-fn start_request(
+fn delegation_request(
     purpose: &str,
     valid_ms: u64,
     terms: &DelegationArgs,
@@ -45,20 +45,20 @@ fn start_request(
     }
 }
 
-async fn delegations(admin: &mut AdminClient) -> Result<v1::ListDelegationsReply> {
+async fn fetch_delegations(admin: &mut AdminClient) -> Result<v1::ListDelegationsReply> {
     Ok(admin.list_delegations(v1::Empty {}).await?.into_inner())
 }
 
 /// Returns the URL of an MCP server in `environment`, or in the only environment that has one.
 async fn find_mcp_url(admin: &mut AdminClient, environment: Option<&str>) -> Result<String> {
-    let mut endpoints = delegations(admin).await?.endpoints;
+    let mut endpoints = fetch_delegations(admin).await?.endpoints;
     endpoints.retain(|it| environment.is_none_or(|name| name == it.environment));
     // Always the same one, because an edge knows only its own handles.
     endpoints.sort_by(|a, b| (&a.environment, &a.url).cmp(&(&b.environment, &b.url)));
     endpoints.dedup_by(|a, b| a.environment == b.environment);
     match endpoints.as_slice() {
         [only] => Ok(only.url.clone()),
-        [] => Err(Failure::no(
+        [] => Err(Failure::other(
             "no connected edge of the environment serves MCP; an administrator sets mcp_listen in edge.toml",
         )),
         several => {
@@ -78,9 +78,9 @@ async fn revoke(admin: &mut AdminClient, id: &str) -> Result<()> {
 }
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
-    let reply = delegations(&mut client::connect(settings).await?).await?;
+    let reply = fetch_delegations(&mut client::connect(settings).await?).await?;
     let now = now_micros();
-    let list: Vec<Value> = reply.delegations.iter().map(|it| row(it, now)).collect();
+    let list: Vec<Value> = reply.delegations.iter().map(|it| delegation_row(it, now)).collect();
     let columns = [
         ("DELEGATION", "id"),
         ("AGENT", "agent"),
@@ -90,7 +90,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("BUDGET USED", "most_used"),
         ("ENDS", "ends"),
     ];
-    rows(
+    print_rows(
         settings.format,
         &columns,
         &list,
@@ -99,7 +99,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-fn row(delegation: &v1::Delegation, now: i64) -> Value {
+fn delegation_row(delegation: &v1::Delegation, now: i64) -> Value {
     let amounts = |it: Option<v1::DelegationAmounts>| {
         let v1::DelegationAmounts { rows, bytes, rows_changed, statements } =
             it.unwrap_or_default();
@@ -115,34 +115,34 @@ fn row(delegation: &v1::Delegation, now: i64) -> Value {
         "used": amounts(delegation.used),
         "most_used": delegation.most_used(),
         "has_read": delegation.tags_read,
-        "started_at": moment(delegation.started_at_micros),
-        "expires_at": moment(delegation.expires_at_micros),
-        "ends": distance(delegation.expires_at_micros, now),
+        "started_at": format_time(delegation.started_at_micros),
+        "expires_at": format_time(delegation.expires_at_micros),
+        "ends": format_relative(delegation.expires_at_micros, now),
     })
 }
 
 /// Stops one delegation, or all of the caller's own.
 async fn stop(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let caller = claims(&settings.session().await?).map(|it| it.sub);
+    let caller = decode_claims(&settings.session_token().await?).map(|it| it.sub);
     let is_wanted = |it: &v1::Delegation| match &id {
         Some(id) => it.id == *id,
         None => Some(&it.person) == caller.as_ref(),
     };
-    let active = delegations(&mut admin).await?.delegations;
+    let active = fetch_delegations(&mut admin).await?.delegations;
     let stopped: Vec<String> = active.into_iter().filter(is_wanted).map(|it| it.id).collect();
     for id in &stopped {
         revoke(&mut admin, id).await?;
     }
     let text = match (id, stopped.is_empty()) {
         (Some(id), true) => {
-            return Err(Failure::no(format!(
+            return Err(Failure::other(format!(
                 "{id} is not an active delegation; see `writ agent list`"
             )));
         }
         (None, true) => "you have no active delegations".to_owned(),
         (_, false) => format!("stopped {}", stopped.join(", ")),
     };
-    sentence(settings.format, &text, &json!({ "stopped": stopped }));
+    print_result(settings.format, &text, &json!({ "stopped": stopped }));
     Ok(CommandOutcome::Done)
 }

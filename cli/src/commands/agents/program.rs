@@ -10,14 +10,14 @@ use writ_model::database_reference::qualified;
 use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
 
-use super::{find_mcp_url, revoke, start_request};
+use super::{delegation_request, find_mcp_url, revoke};
 use crate::args::RunAgent;
 use crate::client::{self, AdminClient};
 use crate::commands::approvals::announce;
-use crate::commands::auth::{edge_address, name};
+use crate::commands::auth::{name_without_kind, split_edge_address};
 use crate::commands::connect::nearest_edge;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{note, span};
+use crate::output::{format_duration, print_note};
 use crate::settings::ClientSettings;
 
 /// The variables, besides Writ's own, through which libpq would find another login or server.
@@ -29,22 +29,26 @@ const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Starts the delegation, runs the program, and exits with the program's status.
 pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<CommandOutcome> {
-    args.edge.as_deref().map(edge_address).transpose()?;
+    args.edge.as_deref().map(split_edge_address).transpose()?;
     let mut admin = client::connect(settings).await?;
-    let request = start_request(&args.purpose, args.valid_ms, &args.terms);
+    let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let reply = admin.start_delegation(request).await?.into_inner();
     let delegation = reply.delegation.unwrap_or_default();
     let v1::Delegation { id, agent, person, environment, .. } = &delegation;
-    note(&format!("{agent} acts for {person} in {environment} for {} ({id})", span(args.valid_ms)));
+    print_note(&format!(
+        "{agent} acts for {person} in {environment} for {} ({id})",
+        format_duration(args.valid_ms)
+    ));
     let own = id.clone();
-    let _announcer = announce::held_statements(settings, move |request| request.delegation == own);
+    let _announcer = announce::announce_holds(settings, move |request| request.delegation == own);
     let ran = async {
-        let mut variables = variables(settings, &mut admin, &delegation, args.edge.clone()).await?;
+        let mut variables =
+            connection_env_vars(settings, &mut admin, &delegation, args.edge.clone()).await?;
         variables
             .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
         supervise(&args.command, variables, std::future::pending()).await.map_err(|error| {
             let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
-            Failure::no(format!("could not run {program}: {error}"))
+            Failure::other(format!("could not run {program}: {error}"))
         })
     };
     let status = ran.await;
@@ -52,15 +56,17 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         // The person's token may have expired in the meantime.
         let stopped = async { revoke(&mut client::connect(settings).await?, id).await };
         if let Err(failure) = stopped.await {
-            note(&format!("could not end the delegation: {failure}; run `writ agent stop {id}`"));
+            print_note(&format!(
+                "could not end the delegation: {failure}; run `writ agent stop {id}`"
+            ));
         }
     }
     let status = status?;
-    exit_like(settings, status).await
+    exit_with_status(settings, status).await
 }
 
 /// Returns the variables that tell the program where to connect.
-async fn variables(
+async fn connection_env_vars(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     delegation: &v1::Delegation,
@@ -71,7 +77,7 @@ async fn variables(
         ("WRIT_CONTROL_PLANE", settings.control_plane()?.to_owned()),
         ("WRIT_CA", ca.clone()),
         ("WRIT_DELEGATION", delegation.id.clone()),
-        ("PGUSER", name(&delegation.agent).to_owned()),
+        ("PGUSER", name_without_kind(&delegation.agent).to_owned()),
         ("PGSSLMODE", "verify-full".to_owned()),
         ("PGSSLROOTCERT", ca),
     ];
@@ -90,14 +96,14 @@ async fn variables(
         }
         (None, None) => return Ok(variables),
     };
-    let (host, port) = edge_address(&edge)?;
+    let (host, port) = split_edge_address(&edge)?;
     variables.extend([("PGHOST", host.to_string()), ("PGPORT", port.to_string())]);
     variables.push(("WRIT_EDGE", edge));
     Ok(variables)
 }
 
 /// Ends this process with the status that a shell would report for the program.
-pub(crate) async fn exit_like(
+pub(crate) async fn exit_with_status(
     settings: &ClientSettings,
     status: ExitStatus,
 ) -> Result<CommandOutcome> {

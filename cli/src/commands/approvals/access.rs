@@ -9,7 +9,7 @@ use super::{script, status_word};
 use crate::args::AccessCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{distance, moment, now_micros, rows, sentence};
+use crate::output::{format_relative, format_time, now_micros, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ access` subcommand.
@@ -26,10 +26,14 @@ pub(crate) async fn run(
                 .await?
                 .into_inner();
             if wait && !emergency {
-                approval = script::wait_for(&mut admin, &approval.id).await?;
+                approval = script::wait_for_decision(&mut admin, &approval.id).await?;
             }
-            sentence(settings.format, &outcome(&approval), &row(&approval));
-            let is_refused = !["pending", "active"].contains(&status(&approval));
+            print_result(
+                settings.format,
+                &describe_access_state(&approval),
+                &access_row(&approval),
+            );
+            let is_refused = !["pending", "active"].contains(&access_status_label(&approval));
             Ok(if is_refused { CommandOutcome::No } else { CommandOutcome::Done })
         }
         AccessCommand::List { all } => {
@@ -41,7 +45,8 @@ pub(crate) async fn run(
                 it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0
             };
             let of_access = reply.approvals.iter().filter(|it| it.access().is_some());
-            let list: Vec<Value> = of_access.filter(|it| all || is_open(it)).map(row).collect();
+            let list: Vec<Value> =
+                of_access.filter(|it| all || is_open(it)).map(access_row).collect();
             let columns = [
                 ("REQUEST", "id"),
                 ("STATUS", "status"),
@@ -52,26 +57,30 @@ pub(crate) async fn run(
                 ("EMERGENCY", "review"),
                 ("REASON", "reason"),
             ];
-            rows(settings.format, &columns, &list, "no pending or active temporary access");
+            print_rows(settings.format, &columns, &list, "no pending or active temporary access");
             Ok(CommandOutcome::Done)
         }
         AccessCommand::Revoke { id, reason } => {
             let show = v1::ShowApprovalRequest { id: id.clone() };
             if admin.show_approval(show.clone()).await?.get_ref().access().is_none() {
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "{id} is not a request for access; see `writ access list`"
                 )));
             }
             client::submit(&mut admin, Command::RevokeApproval(v1::RevokeApproval { id, reason }))
                 .await?;
             let approval = admin.show_approval(show).await?.into_inner();
-            sentence(settings.format, &outcome(&approval), &row(&approval));
+            print_result(
+                settings.format,
+                &describe_access_state(&approval),
+                &access_row(&approval),
+            );
             Ok(CommandOutcome::Done)
         }
     }
 }
 
-fn status(approval: &v1::Approval) -> &'static str {
+fn access_status_label(approval: &v1::Approval) -> &'static str {
     match approval.status() {
         _ if approval.access_ends_at_micros != 0 => "active",
         ApprovalStatus::Pending if approval.awaits_review() => "ended",
@@ -81,15 +90,15 @@ fn status(approval: &v1::Approval) -> &'static str {
 }
 
 /// Describes the state of a request for access in one sentence.
-pub(super) fn outcome(approval: &v1::Approval) -> String {
+pub(super) fn describe_access_state(approval: &v1::Approval) -> String {
     let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
     let (who, group) = (&request.principal, approval.access().map_or("", |it| &it.group));
     let approvers = writ_model::ApprovalStep::describe_all(&request.steps());
-    let state = match status(approval) {
+    let state = match access_status_label(approval) {
         "pending" => format!("waits for approval by {approvers}: writ approvals approve {id}"),
         "active" => format!(
             "is active: {who} is in {group} until {}",
-            moment(approval.access_ends_at_micros)
+            format_time(approval.access_ends_at_micros)
         ),
         "ended" => "has ended".to_owned(),
         other => format!("is {other}: {}", approval.ended_reason.trim_end_matches([':', ' '])),
@@ -100,11 +109,11 @@ pub(super) fn outcome(approval: &v1::Approval) -> String {
     format!("{id} {state}{}", review.unwrap_or_default())
 }
 
-pub(super) fn terms(access: &v1::RequestedAccess) -> Value {
+pub(super) fn access_terms_json(access: &v1::RequestedAccess) -> Value {
     json!({ "group": access.group, "seconds": access.duration_ms / 1_000, "emergency": access.emergency })
 }
 
-fn row(approval: &v1::Approval) -> Value {
+fn access_row(approval: &v1::Approval) -> Value {
     let (request, ends_at) =
         (approval.request.clone().unwrap_or_default(), approval.access_ends_at_micros);
     let access = request.access.unwrap_or_default();
@@ -115,12 +124,12 @@ fn row(approval: &v1::Approval) -> Value {
     };
     json!({
         "id": approval.id,
-        "status": status(approval),
+        "status": access_status_label(approval),
         "principal": request.principal,
         "group": access.group,
         "duration": DurationMs(access.duration_ms).describe(),
-        "ends_at": moment(ends_at),
-        "ends": if ends_at == 0 { String::new() } else { distance(ends_at, now_micros()) },
+        "ends_at": format_time(ends_at),
+        "ends": if ends_at == 0 { String::new() } else { format_relative(ends_at, now_micros()) },
         "emergency": access.emergency,
         "review": review,
         "reason": request.reason,

@@ -10,7 +10,7 @@ use writ_proto::v1::{self, ApprovalStatus};
 use super::status_word;
 use crate::client;
 use crate::failure::Result;
-use crate::output::note;
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The pause before the stream of requests is opened again.
@@ -26,19 +26,19 @@ pub(crate) fn print_pending(approval: &v1::Approval) {
             format!("approval by {}", writ_model::ApprovalStep::describe_all(&request.steps())),
         ),
     };
-    note(&format!("writ: {id} waits for {awaited}: {}", approval.summary));
+    print_note(&format!("writ: {id} waits for {awaited}: {}", approval.summary));
     let why = request.has_statement().then_some(request.reason);
     for line in why
         .into_iter()
         .chain([approval.link.clone(), format!("writ approvals {verb} {id}")])
         .filter(|it| !it.is_empty())
     {
-        note(&format!("    {line}"));
+        print_note(&format!("    {line}"));
     }
 }
 
 /// Prints each request for which `is_wanted` holds, and its decision, until the result is dropped.
-pub(crate) fn held_statements(
+pub(crate) fn announce_holds(
     settings: &ClientSettings,
     is_wanted: impl Fn(&v1::ApprovalRequest) -> bool + Send + Sync + 'static,
 ) -> AbortOnDropHandle<()> {
@@ -47,13 +47,13 @@ pub(crate) fn held_statements(
         let mut pending = HashSet::new();
         loop {
             // The stream ends with its token, or with the control plane's leader.
-            let _ = follow(&settings, &is_wanted, &mut pending).await;
+            let _ = follow_approvals(&settings, &is_wanted, &mut pending).await;
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }))
 }
 
-async fn follow(
+async fn follow_approvals(
     settings: &ClientSettings,
     is_wanted: &(impl Fn(&v1::ApprovalRequest) -> bool + Sync),
     pending: &mut HashSet<String>,
@@ -67,7 +67,7 @@ async fn follow(
                 let word =
                     if status == ApprovalStatus::Used { "granted" } else { status_word(status) };
                 let verb = if status == ApprovalStatus::Expired { "has" } else { "is" };
-                note(
+                print_note(
                     format!("writ: {id} {verb} {word}: {}", approval.ended_reason)
                         .trim_end_matches([':', ' ']),
                 );

@@ -7,7 +7,7 @@ use writ_proto::v1;
 use super::impact::LAKE_WAIT_MAX;
 use crate::args::LakeAddress;
 use crate::commands::audit;
-use crate::output::{CELL_CHARS_MAX, moment};
+use crate::output::{CELL_CHARS_MAX, format_time};
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
@@ -15,17 +15,17 @@ use crate::settings::ClientSettings;
 const STATEMENTS_MAX: usize = 200;
 
 /// Returns the request and the run of a deployment as JSON.
-pub(super) fn document(approval: &v1::Approval) -> Option<Value> {
+pub(super) fn deployment_json(approval: &v1::Approval) -> Option<Value> {
     let (it, run) = (approval.request.as_ref()?.deployment()?, approval.run().unwrap_or_default());
     Some(json!({
         "seconds": it.duration.0 / 1_000, "may_drop": it.allowance.may_drop, "may_grant": it.allowance.may_grant,
         "command": it.command, "commit": it.commit, "plan": it.plan,
-        "until": moment(run.until.0), "ended_at": moment(run.ended_at.unwrap_or_default().0), "report": run.report,
+        "until": format_time(run.until.0), "ended_at": format_time(run.ended_at.unwrap_or_default().0), "report": run.report,
     }))
 }
 
 /// Returns the details of a deployment, as pairs of a title and a text.
-pub(super) async fn lines(
+pub(super) async fn detail_lines(
     settings: &ClientSettings,
     lake: Option<String>,
     approval: &v1::Approval,
@@ -38,28 +38,29 @@ pub(super) async fn lines(
     lines.extend(deployment.terms());
     lines.extend([
         ("Guard", GUARD_WARNING.replacen(". ", ".\n", 1)),
-        ("Claimed command", super::closed_up(&deployment.command)),
-        ("Claimed commit", super::closed_up(&deployment.commit)),
-        ("Claimed plan", super::closed_up(&deployment.plan)),
+        ("Claimed command", super::collapse_whitespace(&deployment.command)),
+        ("Claimed commit", super::collapse_whitespace(&deployment.commit)),
+        ("Claimed plan", super::collapse_whitespace(&deployment.plan)),
     ]);
     let Some(run) = approval.run() else { return lines };
-    lines.push(("Statements", statements(settings, lake, approval).await));
+    lines.push(("Statements", fetch_statement_list(settings, lake, approval).await));
     match (run.ended_at, run.report) {
-        (None, _) => lines.push(("Runs until", format!("{}; to end it now: writ approvals revoke {} --reason …", moment(run.until.0), approval.id))),
+        (None, _) => lines.push(("Runs until", format!("{}; to end it now: writ approvals revoke {} --reason …", format_time(run.until.0), approval.id))),
         (Some(_), None) => lines.push(("Schema changes", "not reported yet; there is no report if the command never connected, or while its edge is down".to_owned())),
         (Some(_), Some(report)) => lines.extend(report.sections().into_iter().map(|(title, all)| (title, all.join("\n")))),
     }
     lines
 }
 
-async fn statements(
+async fn fetch_statement_list(
     settings: &ClientSettings,
     lake: Option<String>,
     approval: &v1::Approval,
 ) -> String {
     let ask = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
-        pg_client::rows(&client, &approval.deployment_statements_query(STATEMENTS_MAX + 1)).await
+        pg_client::query_rows(&client, &approval.deployment_statements_query(STATEMENTS_MAX + 1))
+            .await
     };
     let rows = match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
         Ok(Ok(rows)) => rows,

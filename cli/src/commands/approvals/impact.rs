@@ -37,9 +37,10 @@ pub(super) async fn recent_users(
             let text = |column| row.get(column).unwrap_or_default();
             (text(0).to_owned(), text(1).parse().unwrap_or(0), text(2).chars().take(19).collect())
         };
-        let users = pg_client::rows(&client, &query).await?.iter().map(user).collect();
-        let note =
-            audit::scope(&client).await.map(|scope| format!("counting only records {scope}"));
+        let users = pg_client::query_rows(&client, &query).await?.iter().map(user).collect();
+        let note = audit::readable_scope(&client)
+            .await
+            .map(|scope| format!("counting only records {scope}"));
         crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })
     };
     Some(match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
@@ -49,7 +50,7 @@ pub(super) async fn recent_users(
 }
 
 /// Returns the value of `impact` in the JSON output.
-pub(super) fn document(request: &v1::ApprovalRequest, recent: &Option<RecentUsers>) -> Value {
+pub(super) fn impact_json(request: &v1::ApprovalRequest, recent: &Option<RecentUsers>) -> Value {
     let Some(mut document) = request.impact_document() else { return Value::Null };
     let user = |(principal, statements, last): &(String, u64, String)| json!({ "principal": principal, "statements": statements, "last_used": format!("{last}Z") });
     document["recent_users"] = recent.iter().flat_map(|it| &it.users).map(user).collect();
@@ -58,7 +59,7 @@ pub(super) fn document(request: &v1::ApprovalRequest, recent: &Option<RecentUser
 }
 
 /// Returns a template's terms and the impact report, as titles with their text.
-pub(super) fn lines(
+pub(super) fn impact_lines(
     request: &v1::ApprovalRequest,
     recent: &Option<RecentUsers>,
 ) -> Vec<(&'static str, String)> {

@@ -16,12 +16,13 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use self::script::ScriptRequest;
-pub(crate) use self::script::wait_for;
+pub(crate) use self::script::wait_for_decision;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
 use crate::output::{
-    CELL_CHARS_MAX, OutputFormat, distance, moment, now_micros, object, rows, sentence,
+    CELL_CHARS_MAX, OutputFormat, format_relative, format_time, now_micros, print_object,
+    print_result, print_rows,
 };
 use crate::settings::ClientSettings;
 
@@ -38,8 +39,13 @@ pub(crate) async fn run(
     let mut admin = client::connect(settings).await?;
     match command {
         ApprovalsCommand::Request { file, database, edge, wait } => {
-            script::request(settings, &mut admin, &ScriptRequest { file, database, edge }, wait)
-                .await
+            script::request_approval(
+                settings,
+                &mut admin,
+                &ScriptRequest { file, database, edge },
+                wait,
+            )
+            .await
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
         ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
@@ -51,7 +57,7 @@ pub(crate) async fn run(
         ApprovalsCommand::Confirm { id } => {
             let confirm = v1::ConfirmApproval { id: id.clone() };
             client::submit(&mut admin, Command::ConfirmApproval(confirm)).await?;
-            say(settings, &mut admin, id).await
+            print_request_status(settings, &mut admin, id).await
         }
         ApprovalsCommand::Deny { id, reason } => {
             let vote_no = v1::VoteApproval { id, approve: false, reason, sessions: 0 };
@@ -60,7 +66,7 @@ pub(crate) async fn run(
         ApprovalsCommand::Revoke { id, reason } => {
             let revoke = v1::RevokeApproval { id: id.clone(), reason };
             client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
-            say(settings, &mut admin, id).await
+            print_request_status(settings, &mut admin, id).await
         }
         ApprovalsCommand::Watch => watch(settings, &mut admin).await,
     }
@@ -74,7 +80,7 @@ async fn list(
     let reply =
         admin.list_approvals(v1::ListApprovalsRequest { all, recent: 0 }).await?.into_inner();
     let now = now_micros();
-    let mut list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
+    let mut list: Vec<Value> = reply.approvals.into_iter().map(|a| approval_row(a, now)).collect();
     for value in list.iter_mut().filter(|_| settings.format == OutputFormat::Table) {
         if value["awaits_confirmation"] == json!(true) {
             value["status"] = json!("unconfirmed");
@@ -94,7 +100,7 @@ async fn list(
         ("WAITING", "waiting"),
         ("DEADLINE", "deadline"),
     ];
-    rows(settings.format, &columns, &list, "no pending approval requests");
+    print_rows(settings.format, &columns, &list, "no pending approval requests");
     let is_cut = |value: &Value| {
         value["statement"].as_str().is_some_and(|text| text.chars().count() > CELL_CHARS_MAX)
     };
@@ -116,25 +122,26 @@ async fn show(
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let request = approval.request.clone().unwrap_or_default();
     let mut details = match settings.format {
-        OutputFormat::Table => deployment::lines(settings, lake.clone(), &approval).await,
+        OutputFormat::Table => deployment::detail_lines(settings, lake.clone(), &approval).await,
         OutputFormat::Json => Vec::new(),
     };
     let users = impact::recent_users(settings, lake, &request).await;
-    let mut value = row(approval, now_micros());
-    value["impact"] = impact::document(&request, &users);
-    details.extend(impact::lines(&request, &users));
+    let mut value = approval_row(approval, now_micros());
+    value["impact"] = impact::impact_json(&request, &users);
+    details.extend(impact::impact_lines(&request, &users));
     details.extend(request.config.iter().flat_map(|change| change_lines(&value, change)));
     if settings.format == OutputFormat::Table {
-        value["statement"] = json!(closed_up(value["statement"].as_str().unwrap_or_default()));
+        value["statement"] =
+            json!(collapse_whitespace(value["statement"].as_str().unwrap_or_default()));
         value["columns"] =
             value["columns"].as_array().into_iter().flatten().map(column_line).collect();
         value["votes"] = value["votes"].as_array().into_iter().flatten().map(vote_line).collect();
-        join(&mut value, "columns");
-        join(&mut value, "votes");
-        join(&mut value, "credential_holders");
+        join_array_field(&mut value, "columns");
+        join_array_field(&mut value, "votes");
+        join_array_field(&mut value, "credential_holders");
         value["sessions"] =
             value["sessions"].as_array().into_iter().flatten().map(session_line).collect();
-        join(&mut value, "sessions");
+        join_array_field(&mut value, "sessions");
         details.iter().for_each(|(title, text)| value[*title] = json!(text));
         value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
         let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
@@ -157,14 +164,14 @@ async fn show(
         .chain([(reason, "reason")])
         .chain(LAST_FIELDS)
         .collect();
-    object(settings.format, &fields, &value);
+    print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
 
 /// Returns the parts of a configuration change, as pairs of a title and a text.
 fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str, String)> {
     let mut lines = vec![("Changes", change.actions.join("\n"))];
-    let objects = change.values.chunk_by(|a, b| a.object == b.object).map(value_lines);
+    let objects = change.values.chunk_by(|a, b| a.object == b.object).map(format_settings_diff);
     lines.push(("Values", objects.collect::<Vec<_>>().join("\n")));
     if change.policies.is_some() {
         let id = request["id"].as_str().unwrap_or_default();
@@ -172,13 +179,16 @@ fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str
             "{}\n\nThe requester supplied this plan. To compute it yourself: writ policy plan --request {id}",
             change.plan
         );
-        lines.extend([("Policy change", closed_up(&change.diff)), ("Plan", closed_up(&plan))]);
+        lines.extend([
+            ("Policy change", collapse_whitespace(&change.diff)),
+            ("Plan", collapse_whitespace(&plan)),
+        ]);
     }
     lines
 }
 
 /// Shows the changed settings of one object as a diff.
-fn value_lines(values: &[v1::ChangedValue]) -> String {
+fn format_settings_diff(values: &[v1::ChangedValue]) -> String {
     let sides =
         values.iter().flat_map(|it| [('-', &it.setting, &it.old), ('+', &it.setting, &it.new)]);
     let lines = sides
@@ -234,7 +244,7 @@ const LAST_FIELDS: [(&str, &str); 10] = [
 
 /// Replaces long runs of whitespace with a marker, so that SQL cannot hide from an approver behind
 /// thousands of empty lines.
-fn closed_up(text: &str) -> String {
+fn collapse_whitespace(text: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
     let mut empty = 0;
     let say_gap = |empty: usize, shown: &mut Vec<String>| match empty {
@@ -258,7 +268,7 @@ fn closed_up(text: &str) -> String {
     shown.join("\n")
 }
 
-fn join(value: &mut Value, key: &str) {
+fn join_array_field(value: &mut Value, key: &str) {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let lines: Vec<String> = value[key].as_array().into_iter().flatten().map(text).collect();
     value[key] = json!(lines.join("\n"));
@@ -293,22 +303,22 @@ async fn vote(
 ) -> Result<CommandOutcome> {
     let id = vote.id.clone();
     client::submit(admin, Command::VoteApproval(vote)).await?;
-    say(settings, admin, id).await
+    print_request_status(settings, admin, id).await
 }
 
 /// Prints the current status of a request.
-async fn say(
+async fn print_request_status(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     id: String,
 ) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
-    let text = outcome(&approval);
-    sentence(settings.format, &text, &row(approval, now_micros()));
+    let text = describe_status(&approval);
+    print_result(settings.format, &text, &approval_row(approval, now_micros()));
     Ok(CommandOutcome::Done)
 }
 
-fn outcome(approval: &v1::Approval) -> String {
+fn describe_status(approval: &v1::Approval) -> String {
     let status = approval.status();
     let mut text = format!("{} is {}", approval.id, status_word(status));
     let steps = approval.request.as_ref().map(v1::ApprovalRequest::steps).unwrap_or_default();
@@ -316,7 +326,7 @@ fn outcome(approval: &v1::Approval) -> String {
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
     let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
     match status {
-        _ if approval.access().is_some() => text = access::outcome(approval),
+        _ if approval.access().is_some() => text = access::describe_access_state(approval),
         v1::ApprovalStatus::Pending if approval.confirmed_at_micros > 0 && votes == 0 => {
             text = format!("{} is confirmed, and now waits for approval", approval.id);
         }
@@ -380,10 +390,10 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
 }
 
 fn print_change(settings: &ClientSettings, approval: v1::Approval) {
-    let value = row(approval, now_micros());
-    let word = |key: &str| crate::output::word(value.get(key));
+    let value = approval_row(approval, now_micros());
+    let word = |key: &str| crate::output::format_inline(value.get(key));
     match settings.format {
-        OutputFormat::Json => crate::output::document_line(&value),
+        OutputFormat::Json => crate::output::print_json_line(&value),
         OutputFormat::Table if value["statement"] == "" => {
             crate::output::say!("{}  {:<9} {}", word("id"), word("status"), word("summary"))
         }
@@ -393,7 +403,7 @@ fn print_change(settings: &ClientSettings, approval: v1::Approval) {
             word("status"),
             word("who"),
             word("database"),
-            crate::output::word(
+            crate::output::format_inline(
                 value["statement"].as_str().map(|it| json!(settings_last(it))).as_ref()
             ),
             word("waiting"),
@@ -415,20 +425,21 @@ pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {
     }
 }
 
-fn confirmation(approval: &v1::Approval) -> String {
+fn describe_confirmation(approval: &v1::Approval) -> String {
     match (approval.confirmer.as_str(), approval.confirmed_at_micros) {
         (person, 0) if approval.awaits_confirmation() => {
             format!("waiting for {person}: writ approvals confirm {}", approval.id)
         }
         (_, 0) => String::new(),
-        (person, at) => format!("confirmed by {person} at {}", moment(at)),
+        (person, at) => format!("confirmed by {person} at {}", format_time(at)),
     }
 }
 
-fn row(approval: v1::Approval, now: i64) -> Value {
+fn approval_row(approval: v1::Approval, now: i64) -> Value {
     let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
-    let confirmation = confirmation(&approval);
-    let (awaits_review, deployment) = (approval.awaits_review(), deployment::document(&approval));
+    let confirmation = describe_confirmation(&approval);
+    let (awaits_review, deployment) =
+        (approval.awaits_review(), deployment::deployment_json(&approval));
     let word = approval.deployment_status().unwrap_or(status_word(approval.status()));
     let request = approval.request.unwrap_or_default();
     let who = match request.on_behalf_of.as_slice() {
@@ -437,7 +448,7 @@ fn row(approval: v1::Approval, now: i64) -> Value {
     };
     let deadline = match status {
         _ if awaits_review => "needs review".to_owned(),
-        v1::ApprovalStatus::Pending => distance(approval.expires_at_micros, now),
+        v1::ApprovalStatus::Pending => format_relative(approval.expires_at_micros, now),
         _ => String::new(),
     };
     let details = json!({
@@ -445,9 +456,9 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "waits_for": approval.waits_for,
         "link": approval.link,
         "deployment": deployment,
-        "template": request.template.as_ref().map(templates::terms),
-        "access": request.access.as_ref().map(access::terms),
-        "access_ends_at": moment(approval.access_ends_at_micros),
+        "template": request.template.as_ref().map(templates::template_terms_json),
+        "access": request.access.as_ref().map(access::access_terms_json),
+        "access_ends_at": format_time(approval.access_ends_at_micros),
         "change": request.config.as_ref().map(change_json),
         "credential_holders": approval.credential_holders,
     });
@@ -466,14 +477,14 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "awaits_confirmation": is_unconfirmed,
         "confirmation": confirmation,
         "session": request.session,
-        "from": from(&request.client_address, &request.application_name),
+        "from": describe_client(&request.client_address, &request.application_name),
         "environment": request.environment,
         "database": request.database,
         "owner": request.database_owner,
         "statement": request.statement_text,
         "bind": request.bind_summary,
         "kinds": request.kinds,
-        "columns": request.columns.into_iter().map(column).collect::<Vec<_>>(),
+        "columns": request.columns.into_iter().map(column_json).collect::<Vec<_>>(),
         "rows_estimate": request.rows_estimate,
         "reason": request.reason,
         "rules": request.rules,
@@ -481,43 +492,43 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "quorum": request.quorum,
         "epoch": request.epoch,
         "binding_digest": hex::encode(request.binding_digest),
-        "votes": approval.votes.iter().map(cast_vote).collect::<Vec<_>>(),
-        "requested_at": moment(approval.requested_at_micros),
-        "expires_at": moment(approval.expires_at_micros),
+        "votes": approval.votes.iter().map(vote_json).collect::<Vec<_>>(),
+        "requested_at": format_time(approval.requested_at_micros),
+        "expires_at": format_time(approval.expires_at_micros),
         "deadline": deadline,
         "waiting": approval.sessions_waiting,
         "joined": approval.sessions_joined,
         "used": approval.sessions_executed,
         "follow_up": approval.follow_up,
-        "sessions": approval.sessions.iter().map(session).collect::<Vec<_>>(),
+        "sessions": approval.sessions.iter().map(session_json).collect::<Vec<_>>(),
     });
     details.as_object().into_iter().flatten().for_each(|(key, detail)| value[key] = detail.clone());
     value
 }
 
-fn column(c: v1::TouchedColumn) -> Value {
+fn column_json(c: v1::TouchedColumn) -> Value {
     let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
     let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
     json!({ "column": name, "holds": holds, "written": c.written })
 }
 
-fn cast_vote(v: &v1::Vote) -> Value {
+fn vote_json(v: &v1::Vote) -> Value {
     let word = if v.approve { "approved" } else { "denied" };
-    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "at": moment(v.at_micros) })
+    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "at": format_time(v.at_micros) })
 }
 
-fn from(address: &str, application: &str) -> String {
+fn describe_client(address: &str, application: &str) -> String {
     let known = [address, application].into_iter().filter(|text| !text.is_empty());
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn session(session: &v1::WaitingSession) -> Value {
+fn session_json(session: &v1::WaitingSession) -> Value {
     json!({
         "session": session.session,
         "edge": session.edge,
-        "from": from(&session.client_address, &session.application_name),
+        "from": describe_client(&session.client_address, &session.application_name),
         "status": status_word(session.status()),
-        "requested_at": moment(session.requested_at_micros),
+        "requested_at": format_time(session.requested_at_micros),
     })
 }
 
@@ -526,16 +537,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_hides_behind_empty_lines() {
+    fn long_whitespace_runs_in_sql_are_replaced_by_a_marker() {
         let text = format!("TRUNCATE a;{}DROP TABLE b;\n\n-- c", "\n".repeat(3_000));
-        let shown = closed_up(&text);
+        let shown = collapse_whitespace(&text);
         assert_eq!(shown, "TRUNCATE a;\n-- … 2999 empty lines …\nDROP TABLE b;\n\n-- c");
         let pushed = format!("SELECT 1;\n{}DROP TABLE b", " ".repeat(500));
-        assert_eq!(closed_up(&pushed), "SELECT 1;\n/* … 500 blanks … */ DROP TABLE b");
+        assert_eq!(collapse_whitespace(&pushed), "SELECT 1;\n/* … 500 blanks … */ DROP TABLE b");
     }
 
     #[test]
-    fn a_request_says_on_whose_behalf() {
+    fn an_approval_row_shows_the_delegator_deadline_and_column_tags() {
         let request = v1::ApprovalRequest {
             principal: "agent:copilot".into(),
             on_behalf_of: vec!["user:dana".into()],
@@ -554,7 +565,7 @@ mod tests {
             expires_at_micros: 60_000_000,
             ..v1::Approval::default()
         };
-        let value = row(approval, 0);
+        let value = approval_row(approval, 0);
         assert_eq!(value["who"], "agent:copilot on behalf of user:dana");
         assert_eq!(value["deadline"], "in 1 min 0 s");
         assert_eq!(value["columns"][0]["holds"], "pii.ssn");

@@ -11,8 +11,8 @@ use writ_proto::v1;
 use super::status_word;
 use crate::client::AdminClient;
 use crate::commands::auth::connect_to_edge;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::sentence;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_result;
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
@@ -30,31 +30,34 @@ pub(super) struct ScriptRequest {
 }
 
 /// Submits the request through the edge. If `wait` is set, waits for the decision.
-pub(super) async fn request(
+pub(super) async fn request_approval(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     change: &ScriptRequest,
     wait: bool,
 ) -> Result<CommandOutcome> {
-    let text = std::fs::read_to_string(&change.file).map_err(|error| file(&change.file, error))?;
+    let text =
+        std::fs::read_to_string(&change.file).map_err(|error| file_error(&change.file, error))?;
     let path = change.file.display();
     let edge = match &change.edge {
         Some(edge) => edge.clone(),
         None => crate::commands::connect::nearest_edge(settings, &change.database).await?,
     };
-    let Some(id) = &submit(settings, (&edge, &change.database), REQUEST_START, &text).await? else {
+    let Some(id) =
+        &submit_through_edge(settings, (&edge, &change.database), REQUEST_START, &text).await?
+    else {
         let what = format!("nothing in {path} needs approval; you can run it now");
-        sentence(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
+        print_result(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
         return Ok(CommandOutcome::Done);
     };
     if !wait {
         let what = format!(
             "{id} is requested. Once it is approved, run {path} unchanged within 8 hours: writ approvals show {id}"
         );
-        sentence(settings.format, &what, &json!({ "id": id, "status": "pending" }));
+        print_result(settings.format, &what, &json!({ "id": id, "status": "pending" }));
         return Ok(CommandOutcome::Done);
     }
-    let approval = wait_for(admin, id).await?;
+    let approval = wait_for_decision(admin, id).await?;
     let word = status_word(approval.status());
     let approved = approval.status() == v1::ApprovalStatus::Granted;
     let next = match approval.ended_reason.as_str() {
@@ -62,7 +65,7 @@ pub(super) async fn request(
         "" => String::new(),
         reason => format!(": {reason}"),
     };
-    sentence(
+    print_result(
         settings.format,
         &format!("{id} is {word}{next}"),
         &json!({ "id": id, "status": word }),
@@ -72,7 +75,7 @@ pub(super) async fn request(
 
 /// Sends an edge the call that begins with `start`. Returns the id of the resulting request, or `None` if
 /// no approval is needed.
-pub(super) async fn submit(
+pub(super) async fn submit_through_edge(
     settings: &ClientSettings,
     (edge, database): (&str, &str),
     start: &str,
@@ -81,7 +84,7 @@ pub(super) async fn submit(
     let session = connect_to_edge(settings, edge, database).await?;
     let call = format!("{start}{}{REQUEST_END}", argument.replace('\'', "''"));
     let Err(answer) = session.simple_query(&call).await else {
-        return Err(Failure::no("the edge does not support this kind of request; upgrade it"));
+        return Err(Failure::other("the edge does not support this kind of request; upgrade it"));
     };
     let said = answer.as_db_error();
     if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
@@ -89,18 +92,18 @@ pub(super) async fn submit(
     }
     let mut words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
     let id = words.find_map(|word| word.strip_prefix("request="));
-    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::no(pg_client::format_error(&answer)))
+    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::other(pg_client::format_error(&answer)))
 }
 
 /// Waits until a request is no longer pending.
-pub(crate) async fn wait_for(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
+pub(crate) async fn wait_for_decision(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
     eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
-    decided(admin, id).await.map_err(|error| {
+    poll_until_decided(admin, id).await.map_err(|error| {
         Failure::usage(format!("{id} is requested, but --wait could not get its status: {error}"))
     })
 }
 
-async fn decided(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
+async fn poll_until_decided(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
     loop {
         let request = v1::ShowApprovalRequest { id: id.to_owned() };
         let approval = admin.show_approval(request).await?.into_inner();

@@ -13,10 +13,10 @@ use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::{script, status_word};
-use crate::args::{TemplatesCommand, duration_ms};
+use crate::args::{TemplatesCommand, parse_duration_ms};
 use crate::client::{self, AdminClient};
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{distance, moment, now_micros, rows, sentence};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{format_relative, format_time, now_micros, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// The content of a template file. `docs/guides/templates.md` describes the keys.
@@ -40,8 +40,8 @@ struct TemplateFile {
 }
 
 /// Reads and checks a file. Returns the database and the proposal.
-pub(crate) fn read(path: &Path) -> Result<(String, TemplateProposal)> {
-    let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
+pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
+    let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let TemplateFile {
         name,
@@ -57,7 +57,7 @@ pub(crate) fn read(path: &Path) -> Result<(String, TemplateProposal)> {
     } = crate::apply::parse_yaml(&text).map_err(invalid)?;
     let template = Template {
         rows_max: max_rows,
-        lifetime: DurationMs(duration_ms(&expires_in).map_err(invalid)?),
+        lifetime: DurationMs(parse_duration_ms(&expires_in).map_err(invalid)?),
         search_path: Vec::new(),
         definitions: DigestList::default(),
         name,
@@ -83,9 +83,12 @@ pub(crate) async fn run(
         TemplatesCommand::List { all } => {
             let templates = list(&mut client::connect(settings).await?).await?;
             let is_current = |it: &Value| {
-                let is_replaced =
-                    || templates.iter().any(|other| other["name"] == it["name"] && is_open(other));
-                is_open(it) || it["status"] == "suspended" && !is_replaced()
+                let is_replaced = || {
+                    templates
+                        .iter()
+                        .any(|other| other["name"] == it["name"] && is_active_or_pending(other))
+                };
+                is_active_or_pending(it) || it["status"] == "suspended" && !is_replaced()
             };
             let shown: Vec<Value> =
                 templates.iter().filter(|it| all || is_current(it)).cloned().collect();
@@ -99,7 +102,7 @@ pub(crate) async fn run(
                 ("EXPIRES", "expires"),
                 ("REQUEST", "id"),
             ];
-            rows(
+            print_rows(
                 settings.format,
                 &columns,
                 &shown,
@@ -111,13 +114,14 @@ pub(crate) async fn run(
             let mut admin = client::connect(settings).await?;
             let mut found = list(&mut admin).await?;
             found.retain(|it| {
-                is_open(it) && (it["name"] == name.as_str() || it["id"] == name.as_str())
+                is_active_or_pending(it)
+                    && (it["name"] == name.as_str() || it["id"] == name.as_str())
             });
             let [Value::String(id)] =
                 &found.iter().map(|it| it["id"].clone()).collect::<Vec<_>>()[..]
             else {
                 let count = found.len();
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "{count} active or pending templates are called {name}; give a request ID from `writ templates list`"
                 )));
             };
@@ -126,7 +130,7 @@ pub(crate) async fn run(
                 Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }),
             )
             .await?;
-            sentence(
+            print_result(
                 settings.format,
                 &format!("template {name} is revoked"),
                 &json!({ "id": id, "status": "revoked" }),
@@ -137,7 +141,7 @@ pub(crate) async fn run(
 }
 
 /// Proposes a template through an edge, and returns the ID of the request.
-pub(crate) async fn request(
+pub(crate) async fn submit_proposal(
     settings: &ClientSettings,
     (database, edge): (&str, Option<String>),
     proposal: &TemplateProposal,
@@ -146,10 +150,14 @@ pub(crate) async fn request(
         Some(edge) => edge,
         None => crate::commands::connect::nearest_edge(settings, database).await?,
     };
-    let id =
-        script::submit(settings, (&edge, database), PROPOSAL_START, &json!(proposal).to_string())
-            .await?;
-    id.ok_or_else(|| Failure::no("the edge does not support templates; upgrade it"))
+    let id = script::submit_through_edge(
+        settings,
+        (&edge, database),
+        PROPOSAL_START,
+        &json!(proposal).to_string(),
+    )
+    .await?;
+    id.ok_or_else(|| Failure::other("the edge does not support templates; upgrade it"))
 }
 
 async fn propose(
@@ -158,40 +166,40 @@ async fn propose(
     edge: Option<String>,
     wait: bool,
 ) -> Result<CommandOutcome> {
-    let (database, proposal) = read(path)?;
+    let (database, proposal) = read_proposal(path)?;
     let mut admin = client::connect(settings).await?;
-    let id = request(settings, (&database, edge), &proposal).await?;
+    let id = submit_proposal(settings, (&database, edge), &proposal).await?;
     let approval = match wait {
-        true => script::wait_for(&mut admin, &id).await?,
+        true => script::wait_for_decision(&mut admin, &id).await?,
         false => {
             admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
         }
     };
-    let (name, value) = (&proposal.template.name, row(&approval).unwrap_or_default());
+    let (name, value) = (&proposal.template.name, template_row(&approval).unwrap_or_default());
     let text = match approval.status() {
         ApprovalStatus::Pending => format!(
             "template {name} waits for approval by {}: writ approvals show {id}",
             approval.waits_for.join(" or ")
         ),
         ApprovalStatus::Granted => {
-            format!("template {name} is active until {}", moment(approval.expires_at_micros))
+            format!("template {name} is active until {}", format_time(approval.expires_at_micros))
         }
         other => format!("template {name} is {}: {}", status_word(other), approval.ended_reason),
     };
-    sentence(settings.format, &text, &value);
-    Ok(if is_open(&value) { CommandOutcome::Done } else { CommandOutcome::No })
+    print_result(settings.format, &text, &value);
+    Ok(if is_active_or_pending(&value) { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-fn is_open(template: &Value) -> bool {
+fn is_active_or_pending(template: &Value) -> bool {
     template["status"] == "active" || template["status"] == "pending"
 }
 
 async fn list(admin: &mut AdminClient) -> Result<Vec<Value>> {
     let reply = admin.list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 }).await?;
-    Ok(reply.into_inner().approvals.iter().filter_map(row).collect())
+    Ok(reply.into_inner().approvals.iter().filter_map(template_row).collect())
 }
 
-pub(crate) fn terms(template: &v1::Template) -> Value {
+pub(crate) fn template_terms_json(template: &v1::Template) -> Value {
     json!({
         "name": template.name,
         "description": template.description,
@@ -203,10 +211,12 @@ pub(crate) fn terms(template: &v1::Template) -> Value {
     })
 }
 
-fn row(approval: &v1::Approval) -> Option<Value> {
+fn template_row(approval: &v1::Approval) -> Option<Value> {
     let request = approval.request.as_ref()?;
-    let (mut value, is_active) =
-        (terms(request.template.as_ref()?), approval.status() == ApprovalStatus::Granted);
+    let (mut value, is_active) = (
+        template_terms_json(request.template.as_ref()?),
+        approval.status() == ApprovalStatus::Granted,
+    );
     value["status"] = json!(match approval.status() {
         ApprovalStatus::Granted => "active",
         _ if approval.ended_reason == SUSPENDED => "suspended",
@@ -215,7 +225,8 @@ fn row(approval: &v1::Approval) -> Option<Value> {
     (value["id"], value["sql"]) = (json!(approval.id), json!(request.statement_text));
     (value["database"], value["environment"]) =
         (json!(request.database), json!(request.environment));
-    value["expires"] = json!(is_active.then(|| distance(approval.expires_at_micros, now_micros())));
-    value["expires_at"] = json!(is_active.then(|| moment(approval.expires_at_micros)));
+    value["expires"] =
+        json!(is_active.then(|| format_relative(approval.expires_at_micros, now_micros())));
+    value["expires_at"] = json!(is_active.then(|| format_time(approval.expires_at_micros)));
     Some(value)
 }

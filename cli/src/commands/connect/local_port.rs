@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 use writ_node::peer::PeerRole;
 
 use super::route::EdgeRoute;
-use crate::commands::auth::{edge_address, name};
+use crate::commands::auth::{name_without_kind, split_edge_address};
 use crate::failure::{Failure, Result};
 use crate::pg_client;
 
@@ -62,7 +62,8 @@ async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, access: Arc<LocalAc
             let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
         }
         Ok(Err(failure)) => {
-            _ = send(&mut client, b"E", &fatal("08006", &failure.to_string())).await
+            _ = write_message(&mut client, b"E", &fatal_error_body("08006", &failure.to_string()))
+                .await
         }
         Ok(Ok(None)) | Err(_) => {}
     }
@@ -75,58 +76,71 @@ async fn log_in(
     route: &EdgeRoute,
     access: &LocalAccess,
 ) -> Result<Option<TlsStream<TcpStream>>> {
-    let mut startup = receive(client).await?;
+    let mut startup = read_message(client).await?;
     while startup == SSL_REQUEST || startup == GSS_REQUEST {
-        client.write_u8(b'N').await.map_err(lost)?;
-        startup = receive(client).await?;
+        client.write_u8(b'N').await.map_err(connection_lost)?;
+        startup = read_message(client).await?;
     }
     if startup.starts_with(&CANCEL_REQUEST) {
-        let mut edge = open_edge(route).await?;
-        return send(&mut edge, b"", &startup).await.map(|()| Some(edge));
+        let mut edge = connect_to_edge(route).await?;
+        return write_message(&mut edge, b"", &startup).await.map(|()| Some(edge));
     }
     if !access.allows_any_user && !writ_node::platform::is_this_user_or_root(client).await {
         let error = "this port accepts only the user who runs `writ connect`; \
             to accept other users of this machine, add --any-local-user";
-        return send(client, b"E", &fatal("28000", error)).await.map(|()| None);
+        return write_message(client, b"E", &fatal_error_body("28000", error)).await.map(|()| None);
     }
-    let mut edge = open_edge(route).await?;
-    send(&mut edge, b"", &with_target(&startup, name(&route.principal), &route.database)?).await?;
+    let mut edge = connect_to_edge(route).await?;
+    write_message(
+        &mut edge,
+        b"",
+        &rewrite_startup_packet(&startup, name_without_kind(&route.principal), &route.database)?,
+    )
+    .await?;
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
-        let (tag, body) = (edge.read_u8().await.map_err(lost)?, receive(&mut edge).await?);
-        send(client, &[tag], &body).await?;
+        let (tag, body) =
+            (edge.read_u8().await.map_err(connection_lost)?, read_message(&mut edge).await?);
+        write_message(client, &[tag], &body).await?;
         match tag {
             b'R' if body == CLEARTEXT_PASSWORD => break,
             b'v' | b'N' => {}
             _ => return Ok(None),
         }
     }
-    let (tag, given) = (client.read_u8().await.map_err(lost)?, receive(client).await?);
+    let (tag, given) =
+        (client.read_u8().await.map_err(connection_lost)?, read_message(client).await?);
     let expected = [access.password.as_bytes(), b"\0"].concat();
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {
-        let error = fatal("28P01", "wrong local password; use the one that `writ connect` printed");
-        return send(client, b"E", &error).await.map(|()| None);
+        let error = fatal_error_body(
+            "28P01",
+            "wrong local password; use the one that `writ connect` printed",
+        );
+        return write_message(client, b"E", &error).await.map(|()| None);
     }
     access.was_used.store(true, Ordering::Relaxed);
-    send(&mut edge, b"p", &[route.token().await?.as_bytes(), b"\0"].concat()).await?;
+    write_message(&mut edge, b"p", &[route.valid_token().await?.as_bytes(), b"\0"].concat())
+        .await?;
     Ok(Some(edge))
 }
 
-async fn open_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {
+async fn connect_to_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {
     let (address, mut stream) = route.connect().await?;
-    stream.set_nodelay(true).map_err(lost)?;
-    send(&mut stream, b"", &SSL_REQUEST).await?;
-    if stream.read_u8().await.map_err(lost)? != b'S' {
-        return Err(Failure::no(format!("{address} does not offer TLS, so it is not a Writ edge")));
+    stream.set_nodelay(true).map_err(connection_lost)?;
+    write_message(&mut stream, b"", &SSL_REQUEST).await?;
+    if stream.read_u8().await.map_err(connection_lost)? != b'S' {
+        return Err(Failure::other(format!(
+            "{address} does not offer TLS, so it is not a Writ edge"
+        )));
     }
-    let host = edge_address(&address)?.0;
+    let host = split_edge_address(&address)?.0;
     pg_client::start_tls(stream, host, route.settings.ca()?, PeerRole::Edge).await
 }
 
 /// Returns a startup packet with `user` and `database` replaced. Fails if the client named another
 /// database, so that a tool never shows one database under the name of another.
-fn with_target(startup: &[u8], user: &str, database: &str) -> Result<Vec<u8>> {
+fn rewrite_startup_packet(startup: &[u8], user: &str, database: &str) -> Result<Vec<u8>> {
     let (version, parameters) = startup.split_at_checked(4).unwrap_or_default();
     let mut packet =
         [version, b"user\0", user.as_bytes(), b"\0database\0", database.as_bytes(), b"\0"].concat();
@@ -134,7 +148,7 @@ fn with_target(startup: &[u8], user: &str, database: &str) -> Result<Vec<u8>> {
     while let (Some(key @ [_, ..]), Some(value)) = (fields.next(), fields.next()) {
         match key {
             b"database" if value != database.as_bytes() => {
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "this port serves only the database {database}; run `writ connect` for another"
                 )));
             }
@@ -147,29 +161,33 @@ fn with_target(startup: &[u8], user: &str, database: &str) -> Result<Vec<u8>> {
 }
 
 /// Reads a length and the body that follows it.
-async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let length = stream.read_u32().await.map_err(lost)?;
+async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
+    let length = stream.read_u32().await.map_err(connection_lost)?;
     let size = length.checked_sub(4).filter(|size| *size <= MESSAGE_BYTES_MAX);
-    let mut body = vec![0; size.ok_or_else(|| Failure::no("invalid message length"))? as usize];
-    stream.read_exact(&mut body).await.map_err(lost)?;
+    let mut body = vec![0; size.ok_or_else(|| Failure::other("invalid message length"))? as usize];
+    stream.read_exact(&mut body).await.map_err(connection_lost)?;
     Ok(body)
 }
 
 /// Writes one message. `tag` is empty for a startup packet.
-async fn send(stream: &mut (impl AsyncWrite + Unpin), tag: &[u8], body: &[u8]) -> Result<()> {
+async fn write_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    tag: &[u8],
+    body: &[u8],
+) -> Result<()> {
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX).to_be_bytes();
-    stream.write_all(&[tag, &length, body].concat()).await.map_err(lost)?;
-    stream.flush().await.map_err(lost)
+    stream.write_all(&[tag, &length, body].concat()).await.map_err(connection_lost)?;
+    stream.flush().await.map_err(connection_lost)
 }
 
 /// Returns the body of an `ErrorResponse`.
-fn fatal(sqlstate: &str, message: &str) -> Vec<u8> {
+fn fatal_error_body(sqlstate: &str, message: &str) -> Vec<u8> {
     format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").into_bytes()
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn lost(error: std::io::Error) -> Failure {
-    Failure::no(format!("the connection was lost: {error}"))
+fn connection_lost(error: std::io::Error) -> Failure {
+    Failure::other(format!("the connection was lost: {error}"))
 }
 
 #[cfg(test)]
@@ -177,10 +195,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_startup_packet_names_the_logged_in_user_and_one_database() {
-        let sent = with_target(b"\0\x03\0\0user\0x\0options\0\0database\0shop\0\0", "dana", "shop");
+    fn startup_rewrite_sets_the_user_and_rejects_another_database() {
+        let sent = rewrite_startup_packet(
+            b"\0\x03\0\0user\0x\0options\0\0database\0shop\0\0",
+            "dana",
+            "shop",
+        );
         assert_eq!(sent.expect("a packet"), b"\0\x03\0\0user\0dana\0database\0shop\0options\0\0\0");
-        let other = with_target(b"\0\x03\0\0database\0billing\0\0", "dana", "shop");
+        let other = rewrite_startup_packet(b"\0\x03\0\0database\0billing\0\0", "dana", "shop");
         assert!(
             other.expect_err("another database").to_string().contains("only the database shop")
         );

@@ -19,14 +19,14 @@ use writ_model::database_reference::qualified;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::local_port::{self, LocalAccess};
-use super::route::{EdgeRoute, nearest_edge, reach};
+use super::route::{EdgeRoute, connect_tcp, nearest_edge};
 use crate::args::MigrateArgs;
 use crate::client::{self, AdminClient};
-use crate::commands::agents::program::{exit_like, supervise};
+use crate::commands::agents::program::{exit_with_status, supervise};
 use crate::commands::approvals::announce;
-use crate::commands::auth::edge_address;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::note;
+use crate::commands::auth::split_edge_address;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_note;
 use crate::planes;
 use crate::settings::ClientSettings;
 
@@ -48,7 +48,7 @@ struct OwnRequest {
 
 impl OwnRequest {
     /// Renews the lease, or ends the deployment if there is an `outcome`.
-    async fn advance(&mut self, outcome: &str) -> Result<v1::RunDeploymentReply> {
+    async fn renew_or_end(&mut self, outcome: &str) -> Result<v1::RunDeploymentReply> {
         let request = v1::RunDeploymentRequest {
             id: self.id.clone(),
             run_key: self.run_key.clone(),
@@ -71,22 +71,23 @@ impl OwnRequest {
     }
 
     /// Waits until the deployment has started, and returns its token.
-    async fn started(&mut self) -> Result<String> {
+    async fn wait_for_start(&mut self) -> Result<String> {
         let mut known = String::new();
         loop {
-            let v1::RunDeploymentReply { approval, token, waits_for } = self.advance("").await?;
+            let v1::RunDeploymentReply { approval, token, waits_for } =
+                self.renew_or_end("").await?;
             let approval = approval.unwrap_or_default();
             if !token.is_empty() {
                 return Ok(token);
             }
             if !matches!(approval.status(), ApprovalStatus::Pending | ApprovalStatus::Granted) {
-                return Err(Failure::no(format!(
+                return Err(Failure::other(format!(
                     "the command did not run, because {} has ended: {}",
                     self.id, approval.ended_reason
                 )));
             }
             if !waits_for.is_empty() && waits_for != known {
-                note(&format!("writ: approved; waiting for deployment {waits_for} to end"));
+                print_note(&format!("writ: approved; waiting for deployment {waits_for} to end"));
                 known = waits_for;
             }
             tokio::time::sleep(POLL_EVERY).await;
@@ -94,10 +95,10 @@ impl OwnRequest {
     }
 
     /// Renews the lease until something else ends the deployment. Without the control plane, `duration` still applies.
-    async fn ended_elsewhere(&mut self, duration: Duration) -> String {
+    async fn renew_until_ended(&mut self, duration: Duration) -> String {
         let ended = async {
             loop {
-                let approval = self.advance("").await.ok().and_then(|it| it.approval);
+                let approval = self.renew_or_end("").await.ok().and_then(|it| it.approval);
                 if let Some(ended) =
                     approval.filter(|it| it.run().is_some_and(|run| run.ended_at.is_some()))
                 {
@@ -111,9 +112,9 @@ impl OwnRequest {
             .unwrap_or_else(|_| "it reached its time limit".to_owned())
     }
 
-    async fn report(&mut self) -> Option<DeploymentReport> {
+    async fn wait_for_report(&mut self) -> Option<DeploymentReport> {
         loop {
-            if let Some(report) = self.advance("").await.ok()?.approval?.run()?.report {
+            if let Some(report) = self.renew_or_end("").await.ok()?.approval?.run()?.report {
                 return Some(report);
             }
             tokio::time::sleep(POLL_EVERY).await;
@@ -123,14 +124,14 @@ impl OwnRequest {
 
 /// Runs `writ migrate`.
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
-    let deployment_json = serde_json::to_string(&requested(args)?).unwrap_or_default();
+    let deployment_json = serde_json::to_string(&deployment_from_args(args)?).unwrap_or_default();
     let mut admin = client::connect(settings).await?;
     let v1::Database { environment, name: database, .. } =
         client::find_database(&mut admin, &args.database).await?;
     let reference = qualified(&environment, &database);
     // Nobody is asked to approve a run that cannot connect.
     match &args.edge {
-        Some(edge) => drop(edge_address(edge)?),
+        Some(edge) => drop(split_edge_address(edge)?),
         None => drop(nearest_edge(settings, &reference).await?),
     }
     let run_key = rand::random::<[u8; 32]>().to_vec();
@@ -145,18 +146,18 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     announce::print_pending(&approval);
     let mut own = OwnRequest { admin, id: approval.id, run_key };
     let token = tokio::select! {
-        token = own.started() => token?,
-        _ = planes::asked_to_end() => {
-            own.advance("the requester withdrew it").await?;
-            return Err(Failure::no(format!("{} is withdrawn", own.id)));
+        token = own.wait_for_start() => token?,
+        _ = planes::wait_for_stop_signal() => {
+            own.renew_or_end("the requester withdrew it").await?;
+            return Err(Failure::other(format!("{} is withdrawn", own.id)));
         }
     };
-    note(&format!(
+    print_note(&format!(
         "writ: approved; the command has the owner's access to {reference} for up to {}",
         DurationMs(args.duration_ms).describe()
     ));
     let was_used = Arc::new(AtomicBool::new(false));
-    let route = EdgeRoute::of_deployment(settings, &reference, args.edge.as_deref(), token).await;
+    let route = EdgeRoute::for_deployment(settings, &reference, args.edge.as_deref(), token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
     let status = async { run_command(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
@@ -165,41 +166,41 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY).to_owned(),
     };
-    finish(
+    finish_deployment(
         &mut own,
         &outcome,
-        used_route.filter(|_| was_used.load(Ordering::Relaxed)).map(|it| it.edge()),
+        used_route.filter(|_| was_used.load(Ordering::Relaxed)).map(|it| it.current_edge()),
     )
     .await;
-    exit_like(settings, status?).await
+    exit_with_status(settings, status?).await
 }
 
 const ENDED_EARLY: &str = "the deployment ended before the command did: ";
 
 /// Ends the deployment and prints its report. A failure here does not change the exit status, because the
 /// command's changes have committed (E10).
-async fn finish(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
-    if let Err(failure) = own.advance(outcome).await {
-        return note(&format!(
+async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
+    if let Err(failure) = own.renew_or_end(outcome).await {
+        return print_note(&format!(
             "writ: could not end {}, which will end by itself: {failure}",
             own.id
         ));
     }
     let Some(edge) = used_edge else {
-        return note(
+        return print_note(
             "writ: the command did not connect through Writ; it must use DATABASE_URL or the PG* variables",
         );
     };
-    if reach(edge).await.is_err() {
-        return note(&format!(
+    if connect_tcp(edge).await.is_err() {
+        return print_note(&format!(
             "writ: {outcome}; the access has ended; the edge is down, and reports the changes after its restart: writ approvals show {}",
             own.id
         ));
     }
-    note(&format!("writ: {outcome}; the access has ended; checking what changed"));
+    print_note(&format!("writ: {outcome}; the access has ended; checking what changed"));
     let report = tokio::select! {
-        report = tokio::time::timeout(REPORT_WAIT_MAX, own.report()) => report.ok().flatten(),
-        _ = planes::asked_to_end() => None,
+        report = tokio::time::timeout(REPORT_WAIT_MAX, own.wait_for_report()) => report.ok().flatten(),
+        _ = planes::wait_for_stop_signal() => None,
     };
     for (title, lines) in report.iter().flat_map(DeploymentReport::sections) {
         let more = (lines.len() > REPORT_LINES_MAX)
@@ -207,11 +208,14 @@ async fn finish(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) 
         for (number, line) in
             lines.into_iter().take(REPORT_LINES_MAX).chain(more.as_deref()).enumerate()
         {
-            note(&format!("    {:<18}{line}", if number == 0 { title } else { "" }));
+            print_note(&format!("    {:<18}{line}", if number == 0 { title } else { "" }));
         }
     }
     let missing = if report.is_none() { "the edge has not reported; " } else { "" };
-    note(&format!("writ: {missing}for the statements that ran: writ approvals show {}", own.id));
+    print_note(&format!(
+        "writ: {missing}for the statements that ran: writ approvals show {}",
+        own.id
+    ));
 }
 
 async fn run_command(
@@ -222,27 +226,28 @@ async fn run_command(
 ) -> Result<ExitStatus> {
     let (listener, port) = super::bind(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
-    let variables = variables(port, &route.database, &password);
+    let variables = connection_env_vars(port, &route.database, &password);
     let id = own.id.clone();
     let _announcer =
-        announce::held_statements(&route.settings, move |request| request.delegation == id);
+        announce::announce_holds(&route.settings, move |request| request.delegation == id);
     let access = LocalAccess { password, allows_any_user: true, was_used };
     let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
     let mut ended = None;
-    let stop =
-        async { ended = Some(own.ended_elsewhere(Duration::from_millis(args.duration_ms)).await) };
+    let stop = async {
+        ended = Some(own.renew_until_ended(Duration::from_millis(args.duration_ms)).await)
+    };
     let status = supervise(&args.command, variables, stop).await;
     match (status, ended) {
-        (Err(error), _) => Err(Failure::no(format!("could not run the command: {error}"))),
+        (Err(error), _) => Err(Failure::other(format!("could not run the command: {error}"))),
         (Ok(status), Some(reason)) if !status.success() => {
-            Err(Failure::no(format!("{ENDED_EARLY}{reason}")))
+            Err(Failure::other(format!("{ENDED_EARLY}{reason}")))
         }
         (Ok(status), _) => Ok(status),
     }
 }
 
 /// Returns the variables that tell a tool where to connect. The local port replaces the user's name.
-fn variables(port: u16, database: &str, password: &str) -> Vec<(&'static str, String)> {
+fn connection_env_vars(port: u16, database: &str, password: &str) -> Vec<(&'static str, String)> {
     let place = format!("127.0.0.1:{port}/{database}?sslmode=disable");
     vec![
         ("DATABASE_URL", format!("postgresql://writ:{password}@{place}")),
@@ -256,7 +261,7 @@ fn variables(port: u16, database: &str, password: &str) -> Vec<(&'static str, St
     ]
 }
 
-fn requested(args: &MigrateArgs) -> Result<RequestedDeployment> {
+fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
     let program =
         std::path::Path::new(args.command.first().map(OsString::as_os_str).unwrap_or_default());
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -270,7 +275,7 @@ fn requested(args: &MigrateArgs) -> Result<RequestedDeployment> {
     let plan = args
         .plan
         .as_ref()
-        .map(|path| std::fs::read_to_string(path).map_err(|error| file(path, error)));
+        .map(|path| std::fs::read_to_string(path).map_err(|error| file_error(path, error)));
     let may_drop =
         args.may_drop.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
     Ok(RequestedDeployment {

@@ -18,37 +18,39 @@ use writ_node::platform;
 use self::local_port::LocalAccess;
 use self::route::EdgeRoute;
 pub(crate) use self::route::nearest_edge;
-use super::auth::{edge_address, name};
+use super::auth::{name_without_kind, split_edge_address};
 use crate::args::ConnectArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::federated_login::lock_saved_login;
-use crate::output::sentence;
+use crate::output::print_result;
 use crate::planes;
-use crate::settings::{ClientSettings, private_path, secret_file};
+use crate::settings::{ClientSettings, private_path, read_or_create_secret};
 
 /// Runs `writ connect`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
     let route = Arc::new(EdgeRoute::find(settings, &args.database, args.edge.as_deref()).await?);
     if let Some(port) = args.listen {
-        return listen(settings, route, port, args.any_local_user).await;
+        return serve_local_port(settings, route, port, args.any_local_user).await;
     }
     let mut psql = Command::new("psql");
-    psql.env("PGUSER", name(&route.principal)).env("PGDATABASE", &route.database).args(&args.psql);
+    psql.env("PGUSER", name_without_kind(&route.principal))
+        .env("PGDATABASE", &route.database)
+        .args(&args.psql);
     if settings.is_federated() {
         return run_through_local_port(psql, route).await;
     }
-    let edge = route.edge();
-    let (host, port) = edge_address(&edge)?;
+    let edge = route.current_edge();
+    let (host, port) = split_edge_address(&edge)?;
     psql.env("PGHOST", host)
         .env("PGPORT", port.to_string())
-        .env("PGPASSWORD", route.token().await?)
+        .env("PGPASSWORD", route.valid_token().await?)
         .env("PGSSLMODE", "verify-full")
         .env("PGSSLROOTCERT", settings.ca()?);
-    Err(no_psql(&platform::exec(&mut psql)))
+    Err(psql_start_error(&platform::exec(&mut psql)))
 }
 
-fn no_psql(error: &std::io::Error) -> Failure {
-    Failure::no(format!(
+fn psql_start_error(error: &std::io::Error) -> Failure {
+    Failure::other(format!(
         "could not run psql: {error}; install it (Debian: postgresql-client; Homebrew: libpq), or use --listen"
     ))
 }
@@ -56,11 +58,11 @@ fn no_psql(error: &std::io::Error) -> Failure {
 async fn bind(port: u16) -> Result<(TcpListener, u16)> {
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| listener.local_addr().map(|at| (listener, at.port())));
-    bound.map_err(|error| Failure::no(format!("cannot listen on port {port}: {error}")))
+    bound.map_err(|error| Failure::other(format!("cannot listen on port {port}: {error}")))
 }
 
 /// Serves a local port until the user interrupts the command.
-async fn listen(
+async fn serve_local_port(
     settings: &ClientSettings,
     route: Arc<EdgeRoute>,
     port: u16,
@@ -72,10 +74,10 @@ async fn listen(
         ));
     }
     let (listener, port) = bind(port).await?;
-    let secret = secret_file(&private_path("local-password-key")?)?;
+    let secret = read_or_create_secret(&private_path("local-password-key")?)?;
     let (principal, database) = (&route.principal, &route.database);
     let password = local_password(&secret, principal, &route.reference);
-    let user = name(principal);
+    let user = name_without_kind(principal);
     let text = format!(
         "Connect your tool to {database} as {principal} with these settings:\n\n    \
          host      127.0.0.1\n    port      {port}\n    database  {database}\n    \
@@ -85,16 +87,16 @@ async fn listen(
     let value = json!({
         "host": "127.0.0.1", "port": port, "database": database, "user": user, "password": password,
     });
-    sentence(settings.format, &text, &value);
+    print_result(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
     let own = (principal.clone(), database.clone());
-    let _announcer = super::approvals::announce::held_statements(settings, move |it| {
+    let _announcer = super::approvals::announce::announce_holds(settings, move |it| {
         (&it.principal, &it.database) == (&own.0, &own.1)
     });
     let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
-    planes::asked_to_end().await?;
-    stop(server).await;
+    planes::wait_for_stop_signal().await?;
+    stop_local_port(server).await;
     Ok(CommandOutcome::Done)
 }
 
@@ -107,7 +109,7 @@ fn local_password(secret: &str, principal: &str, database: &str) -> String {
 
 /// Stops the local port after any refresh in progress. An interrupted refresh would lose the new
 /// refresh token, and with it the login.
-async fn stop(server: JoinHandle<()>) {
+async fn stop_local_port(server: JoinHandle<()>) {
     let _lock = lock_saved_login().await;
     server.abort();
     let _ = server.await;
@@ -128,8 +130,9 @@ async fn run_through_local_port(
     let server = tokio::spawn(local_port::serve(listener, route, access));
     // Ctrl-C is for psql, which then cancels its statement through this process.
     let _ignored = platform::ignore_interrupts();
-    let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
-    stop(server).await;
+    let status =
+        tokio::process::Command::from(psql).status().await.map_err(|e| psql_start_error(&e))?;
+    stop_local_port(server).await;
     std::process::exit(status.code().unwrap_or(1))
 }
 

@@ -7,9 +7,9 @@ use futures::FutureExt;
 use tokio::net::TcpStream;
 use writ_proto::v1;
 
-use crate::commands::auth::edge_address;
+use crate::commands::auth::split_edge_address;
 use crate::failure::{Failure, Result};
-use crate::settings::{ClientSettings, UnverifiedClaims, claims};
+use crate::settings::{ClientSettings, UnverifiedClaims, decode_claims};
 use crate::{client, token_exchange};
 
 /// The timeout for connecting to an edge.
@@ -30,16 +30,16 @@ pub(super) struct EdgeRoute {
     pub(super) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
     is_pinned: bool,
-    renews: bool,
+    renews_token: bool,
     edge: Mutex<String>,
     token: Mutex<String>,
 }
 
-fn read(cell: &Mutex<String>) -> String {
+fn read_locked(cell: &Mutex<String>) -> String {
     cell.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-fn write(cell: &Mutex<String>, value: &str) {
+fn write_locked(cell: &Mutex<String>, value: &str) {
     value.clone_into(&mut cell.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
@@ -50,7 +50,7 @@ impl EdgeRoute {
         database: &str,
         edge: Option<&str>,
     ) -> Result<Self> {
-        edge.map(edge_address).transpose()?;
+        edge.map(split_edge_address).transpose()?;
         let credentials = token_exchange::for_database(settings, database).await?;
         let address = match edge {
             Some(edge) => edge.to_owned(),
@@ -62,14 +62,14 @@ impl EdgeRoute {
             database: credentials.database,
             principal: credentials.principal,
             is_pinned: edge.is_some(),
-            renews: true,
+            renews_token: true,
             edge: Mutex::new(address),
             token: Mutex::new(credentials.token),
         })
     }
 
     /// Makes the route use a deployment's token, which is never replaced by one of the user's own.
-    pub(super) async fn of_deployment(
+    pub(super) async fn for_deployment(
         settings: &ClientSettings,
         database: &str,
         edge: Option<&str>,
@@ -80,37 +80,42 @@ impl EdgeRoute {
             None => nearest_edge(settings, database).await?,
         };
         let route = Self::find(&settings.with_token(token), database, Some(&address)).await?;
-        Ok(Self { settings: settings.clone(), is_pinned: edge.is_some(), renews: false, ..route })
+        Ok(Self {
+            settings: settings.clone(),
+            is_pinned: edge.is_some(),
+            renews_token: false,
+            ..route
+        })
     }
 
     /// Returns the current edge's `host:port`.
-    pub(super) fn edge(&self) -> String {
-        read(&self.edge)
+    pub(super) fn current_edge(&self) -> String {
+        read_locked(&self.edge)
     }
 
     /// Connects to the current edge, or to another one if that fails. Also returns its address.
     pub(super) async fn connect(&self) -> Result<(String, TcpStream)> {
-        match reach(self.edge()).await {
+        match connect_tcp(self.current_edge()).await {
             Err(_) if !self.is_pinned => {
-                write(&self.edge, &nearest_edge(&self.settings, &self.reference).await?);
-                reach(self.edge()).await
+                write_locked(&self.edge, &nearest_edge(&self.settings, &self.reference).await?);
+                connect_tcp(self.current_edge()).await
             }
             connected => connected,
         }
     }
 
     /// Returns a valid token. It contacts the control plane only if the current one has expired.
-    pub(super) async fn token(&self) -> Result<String> {
-        self.token_that(UnverifiedClaims::is_valid).await
+    pub(super) async fn valid_token(&self) -> Result<String> {
+        self.renew_token_unless(UnverifiedClaims::is_valid).await
     }
 
-    async fn token_that(&self, is_enough: fn(&UnverifiedClaims) -> bool) -> Result<String> {
-        let current = read(&self.token);
-        if !self.renews || claims(&current).as_ref().is_some_and(is_enough) {
+    async fn renew_token_unless(&self, is_enough: fn(&UnverifiedClaims) -> bool) -> Result<String> {
+        let current = read_locked(&self.token);
+        if !self.renews_token || decode_claims(&current).as_ref().is_some_and(is_enough) {
             return Ok(current);
         }
         let renewed = token_exchange::for_database(&self.settings, &self.reference).await?.token;
-        write(&self.token, &renewed);
+        write_locked(&self.token, &renewed);
         Ok(renewed)
     }
 
@@ -118,19 +123,19 @@ impl EdgeRoute {
     /// a token.
     pub(super) async fn keep_token_fresh(&self) {
         loop {
-            let renewed = self.token_that(UnverifiedClaims::is_fresh).await;
+            let renewed = self.renew_token_unless(UnverifiedClaims::is_fresh).await;
             let is_fresh =
-                renewed.is_ok_and(|token| claims(&token).is_some_and(|it| it.is_fresh()));
+                renewed.is_ok_and(|token| decode_claims(&token).is_some_and(|it| it.is_fresh()));
             tokio::time::sleep(if is_fresh { CHECK_EVERY } else { RETRY_AFTER }).await;
         }
     }
 }
 
-pub(super) async fn reach(edge: String) -> Result<(String, TcpStream)> {
+pub(super) async fn connect_tcp(edge: String) -> Result<(String, TcpStream)> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&edge)).await;
     match connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         Ok(stream) => Ok((edge, stream)),
-        Err(error) => Err(Failure::no(format!(
+        Err(error) => Err(Failure::other(format!(
             "the edge at {edge} cannot be reached: {error}; pass another address with --edge"
         ))),
     }
@@ -142,12 +147,12 @@ pub(crate) async fn nearest_edge(settings: &ClientSettings, database: &str) -> R
     let reply = client::connect(settings).await?.find_edges(request).await?;
     let mut addresses = reply.into_inner().addresses;
     if addresses.is_empty() {
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "no edge of {database} is connected to the control plane; start an edge in its environment, or pass an address with --edge"
         )));
     }
     // A random sample spreads the clients over a large fleet.
     rand::seq::SliceRandom::shuffle(addresses.as_mut_slice(), &mut rand::rng());
-    let attempts = addresses.into_iter().take(CANDIDATES_MAX).map(|edge| reach(edge).boxed());
+    let attempts = addresses.into_iter().take(CANDIDATES_MAX).map(|edge| connect_tcp(edge).boxed());
     Ok(futures::future::select_ok(attempts).await?.0.0)
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use writ_evidence::verify::PackFiles;
 
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 
 /// Maximum directory depth when listing a pack.
 const DEPTH_MAX: usize = 4;
@@ -20,7 +20,12 @@ impl PackDirectory {
     }
 }
 
-fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) -> io::Result<()> {
+fn collect_file_names(
+    directory: &Path,
+    before: &str,
+    depth: usize,
+    found: &mut Vec<String>,
+) -> io::Result<()> {
     if depth == 0 {
         return Err(io::Error::other("directories are nested too deeply"));
     }
@@ -31,7 +36,7 @@ fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) 
             // A symlink's target can change after verification.
             found.push(format!("{name} (a link)"));
         } else if entry.file_type()?.is_dir() {
-            names(&entry.path(), &format!("{name}/"), depth - 1, found)?;
+            collect_file_names(&entry.path(), &format!("{name}/"), depth - 1, found)?;
         } else {
             found.push(name);
         }
@@ -42,7 +47,7 @@ fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) 
 impl PackFiles for PackDirectory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut found = Vec::new();
-        names(&self.0, "", DEPTH_MAX, &mut found)?;
+        collect_file_names(&self.0, "", DEPTH_MAX, &mut found)?;
         Ok(found)
     }
 
@@ -53,13 +58,13 @@ impl PackFiles for PackDirectory {
 
 /// A temporary sibling of the output directory. It is removed on drop unless it was committed.
 pub(super) struct StagingDirectory {
-    place: PathBuf,
+    destination: PathBuf,
     path: PathBuf,
 }
 
 impl StagingDirectory {
     /// Creates the staging directory. Fails unless `place` is empty or does not exist.
-    pub(super) fn of(place: &Path) -> Result<Self> {
+    pub(super) fn for_destination(place: &Path) -> Result<Self> {
         let is_free = match fs::read_dir(place) {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -71,13 +76,13 @@ impl StagingDirectory {
             ))
         })?;
         let unfinished = format!(".{}.unfinished-{}", name.to_string_lossy(), std::process::id());
-        let beside = Self { path: place.with_file_name(unfinished), place: place.to_owned() };
-        fs::create_dir_all(&beside.path).map_err(|error| file(&beside.path, error))?;
+        let beside = Self { path: place.with_file_name(unfinished), destination: place.to_owned() };
+        fs::create_dir_all(&beside.path).map_err(|error| file_error(&beside.path, error))?;
         Ok(beside)
     }
 
     /// Creates a file in the pack, including its parent directory.
-    pub(super) fn create(&self, name: &str) -> io::Result<Box<dyn Write>> {
+    pub(super) fn create_file(&self, name: &str) -> io::Result<Box<dyn Write>> {
         let path = self.path.join(name);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
@@ -86,10 +91,10 @@ impl StagingDirectory {
     }
 
     /// Renames the staging directory to the output directory.
-    pub(super) fn done(self) -> Result<()> {
+    pub(super) fn move_into_place(self) -> Result<()> {
         writ_node::platform::sync_directory(&self.path)
-            .and_then(|()| writ_node::atomic_file::rename(&self.path, &self.place))
-            .map_err(|error| file(&self.place, error))
+            .and_then(|()| writ_node::atomic_file::rename(&self.path, &self.destination))
+            .map_err(|error| file_error(&self.destination, error))
     }
 }
 
@@ -118,24 +123,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_is_not_finished_looks_like_a_pack() {
+    fn a_pack_appears_at_its_destination_only_when_finished() {
         let directory = tempfile::tempdir().expect("a directory");
         let place = directory.path().join("pack");
         let there = || fs::read_dir(directory.path()).expect("read").count();
-        let beside = StagingDirectory::of(&place).expect("free");
-        beside.create("a/b.txt").expect("made").write_all(b"x").expect("written");
+        let beside = StagingDirectory::for_destination(&place).expect("free");
+        beside.create_file("a/b.txt").expect("made").write_all(b"x").expect("written");
         assert!(!place.exists(), "until it is done");
         drop(beside);
         assert_eq!(there(), 0, "what was given up leaves nothing");
         fs::create_dir(&place).expect("an empty one may be there");
-        let beside = StagingDirectory::of(&place).expect("free");
-        beside.create("a/b.txt").expect("made").write_all(b"x").expect("written");
-        beside.done().expect("in its place");
+        let beside = StagingDirectory::for_destination(&place).expect("free");
+        beside.create_file("a/b.txt").expect("made").write_all(b"x").expect("written");
+        beside.move_into_place().expect("in its place");
         assert_eq!(
             (PackDirectory::new(&place).names().expect("read"), there()),
             (vec!["a/b.txt".to_owned()], 1)
         );
-        let refused = StagingDirectory::of(&place).err().expect("it is taken").to_string();
+        let refused =
+            StagingDirectory::for_destination(&place).err().expect("it is taken").to_string();
         assert!(refused.contains("not empty"), "{refused}");
     }
 }

@@ -20,7 +20,7 @@ use super::directory::StagingDirectory;
 use crate::args::LakeAddress;
 use crate::commands::audit;
 use crate::failure::{Failure, Result};
-use crate::output::note;
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// Number of records fetched per query.
@@ -40,7 +40,7 @@ pub(super) struct EvidenceReader {
 }
 
 /// Converts a row to a record. The lake redacts events that contain database addresses.
-fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
+fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let (index, leaf) = (
         parse_u64(row, "lake_index")?,
         MerkleHash(decode_hash(required_text(row, "leaf")?, "leaf")?),
@@ -76,8 +76,8 @@ impl EvidenceReader {
         purpose: &str,
     ) -> Result<Self> {
         let client = audit::connect(settings, lake).await?;
-        if let Some(scope) = audit::scope(&client).await {
-            return Err(Failure::no(format!(
+        if let Some(scope) = audit::readable_scope(&client).await {
+            return Err(Failure::other(format!(
                 "you can read only records that are {scope}, but evidence needs all records; members of `auditors` and `admins` may export it"
             )));
         }
@@ -96,7 +96,7 @@ impl EvidenceReader {
     }
 
     /// Waits for a checkpoint that covers all current records and is dated `end` or later.
-    async fn signed(&self, end: Moment) -> Result<()> {
+    async fn wait_for_checkpoint(&self, end: Moment) -> Result<()> {
         let purpose = self.purpose.replace('\'', "''");
         // The lake logs this query with the user's name.
         let count = format!("SELECT max(lake_index) + 1, '{purpose}' AS purpose FROM records");
@@ -106,7 +106,7 @@ impl EvidenceReader {
         let begun = Instant::now();
         while self.lake.query_number(&signed).await?.unwrap_or(0) < records {
             if begun.elapsed() > SIGNED_WITHIN {
-                return Err(Failure::no(
+                return Err(Failure::other(
                     "timed out waiting for a signed checkpoint; only members of `auditors` and `admins` may read checkpoints",
                 ));
             }
@@ -116,16 +116,19 @@ impl EvidenceReader {
     }
 
     /// Returns an anchor for the latest checkpoint.
-    pub(super) async fn anchor(&self) -> Result<Anchor> {
-        self.signed(Moment::at(0)).await?;
+    pub(super) async fn latest_anchor(&self) -> Result<Anchor> {
+        self.wait_for_checkpoint(Moment::at(0)).await?;
         let newest = self.lake.find_checkpoint("ORDER BY number DESC").await?;
-        let (signed, _) = newest.ok_or_else(|| Failure::no("the lake has no records"))?;
+        let (signed, _) = newest.ok_or_else(|| Failure::other("the lake has no records"))?;
         Ok(Anchor::of(&signed.content, &signed.key))
     }
 
     /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
-    pub(super) async fn seals(&self, period: &Period) -> Result<(CheckpointRange, MerkleFrontier)> {
-        self.signed(period.period_end).await?;
+    pub(super) async fn enclosing_checkpoints(
+        &self,
+        period: &Period,
+    ) -> Result<(CheckpointRange, MerkleFrontier)> {
+        self.wait_for_checkpoint(period.period_end).await?;
         let retired = self.lake.retention_proof().await?;
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
@@ -140,7 +143,7 @@ impl EvidenceReader {
             let since = next.map_or_else(String::new, |(next, _)| {
                 format!("; the log is complete from {}", Moment::from(next.content.at).short())
             });
-            return Err(Failure::no(format!(
+            return Err(Failure::other(format!(
                 "retention has removed records of this period{since}; choose a later --from"
             )));
         }
@@ -152,7 +155,7 @@ impl EvidenceReader {
             None => self.lake.find_checkpoint("ORDER BY number DESC").await?,
             last => last,
         };
-        let (mut last, key) = last.ok_or_else(|| Failure::no("the lake has no records"))?;
+        let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
         last.content.heads =
             self.lake.source_heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
@@ -165,15 +168,15 @@ impl EvidenceReader {
     }
 
     /// Writes a pack with all records between the checkpoints and the earlier records that the tests need.
-    pub(super) async fn pack(
+    pub(super) async fn write_pack(
         &self,
         setup: &ExportOptions,
         (seals, gone): (&CheckpointRange, &MerkleFrontier),
         borders: BTreeSet<u64>,
         beside: &StagingDirectory,
     ) -> Result<Evidence> {
-        let failed = |error: writ_evidence::pack::PackError| Failure::no(error.to_string());
-        let create = Box::new(|name: &str| beside.create(name));
+        let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
+        let create = Box::new(|name: &str| beside.create_file(name));
         let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
         let (begin, end, since) = (seals.begin(), seals.end(), setup.uses_since());
         pack.go_on_after(gone).map_err(failed)?;
@@ -188,11 +191,13 @@ impl EvidenceReader {
                  CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
                  FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
             );
-            self.lake.for_each_row(&query, |row| pack.push(stored(row)?).map_err(failed)).await?;
+            self.lake
+                .for_each_row(&query, |row| pack.push(record_from_row(row)?).map_err(failed))
+                .await?;
             from = to;
             if said.elapsed() >= SAID_EVERY {
                 said = Instant::now();
-                note(&format!("read up to record {from} of {end}"));
+                print_note(&format!("read up to record {from} of {end}"));
             }
         }
         pack.finish().map_err(failed)

@@ -15,8 +15,8 @@ use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Threshol
 
 use self::directory::{PackDirectory, StagingDirectory};
 use crate::args;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{OutputFormat, now_micros, say, sentence};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{OutputFormat, now_micros, print_result, say};
 use crate::settings::ClientSettings;
 
 /// This program's name and version, as recorded in packs.
@@ -36,9 +36,11 @@ pub(crate) async fn run(
             verify(settings, &dir, records_only, &trusted)
         }
         args::Evidence::Anchor { lake } => {
-            let anchor =
-                lake::EvidenceReader::connect(settings, &lake, "anchor").await?.anchor().await?;
-            sentence(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
+            let anchor = lake::EvidenceReader::connect(settings, &lake, "anchor")
+                .await?
+                .latest_anchor()
+                .await?;
+            print_result(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
             Ok(CommandOutcome::Done)
         }
         args::Evidence::Sample { dir, seed, size, from, trusted } => {
@@ -47,24 +49,24 @@ pub(crate) async fn run(
                 args::SampledFrom::Approved => Population::Approved,
                 args::SampledFrom::Changes => Population::Changes,
             };
-            let verdict = checked(&dir, &trusted)?;
+            let verdict = verify_pack(&dir, &trusted)?;
             let Some(evidence) = verdict.evidence.filter(|_| verdict.findings.is_empty()) else {
                 verdict.findings.iter().for_each(|finding| say!("{finding}"));
-                return Err(Failure::no("cannot sample a pack that failed verification"));
+                return Err(Failure::other("cannot sample a pack that failed verification"));
             };
             let drawn = sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
-            papers::show(settings.format, &drawn.map_err(Failure::no)?);
+            papers::print_sample(settings.format, &drawn.map_err(Failure::other)?);
             Ok(CommandOutcome::Done)
         }
     }
 }
 
-fn moment(text: &str) -> Result<Moment> {
+fn parse_time(text: &str) -> Result<Moment> {
     text.parse()
         .map_err(|error: writ_evidence::moment::MomentError| Failure::usage(error.to_string()))
 }
 
-fn anchors(lines: &[String]) -> Result<Vec<Anchor>> {
+fn parse_anchors(lines: &[String]) -> Result<Vec<Anchor>> {
     let read = |line: &String| {
         line.parse().map_err(|e: writ_evidence::anchor::AnchorError| Failure::usage(e.to_string()))
     };
@@ -72,8 +74,8 @@ fn anchors(lines: &[String]) -> Result<Vec<Anchor>> {
 }
 
 /// Validates the arguments and converts them to export options.
-fn setup(export: &args::Export, now: Moment) -> Result<ExportOptions> {
-    let (from, to) = (moment(&export.from)?, moment(&export.to)?);
+fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
+    let (from, to) = (parse_time(&export.from)?, parse_time(&export.to)?);
     if from >= to {
         return Err(Failure::usage(
             "--to must be later than --from; --to is the day after the period's last day",
@@ -105,7 +107,7 @@ fn setup(export: &args::Export, now: Moment) -> Result<ExportOptions> {
         bulk_rows,
     };
     let read = |path: &std::path::PathBuf| {
-        let bytes = std::fs::read(path).map_err(|error| file(path, error))?;
+        let bytes = std::fs::read(path).map_err(|error| file_error(path, error))?;
         leavers::parse(&bytes).map_err(|error| Failure::usage(error.to_string()))
     };
     let setup = ExportOptions {
@@ -126,13 +128,13 @@ fn setup(export: &args::Export, now: Moment) -> Result<ExportOptions> {
 }
 
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
-    let mut setup = setup(export, Moment::at(now_micros()))?;
-    let borders = anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
-    let beside = StagingDirectory::of(&export.out)?;
+    let mut setup = export_options(export, Moment::at(now_micros()))?;
+    let borders = parse_anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
+    let beside = StagingDirectory::for_destination(&export.out)?;
     let period = &setup.settings;
     let purpose = format!("export for {} to {}", period.period_start, period.period_end);
     let lake = lake::EvidenceReader::connect(settings, &export.lake, &purpose).await?;
-    let (seals, gone) = lake.seals(period).await?;
+    let (seals, gone) = lake.enclosing_checkpoints(period).await?;
     if setup.preparer.is_none() {
         setup.preparer = lake.current_user().await?;
         if setup.fault().is_some() {
@@ -140,13 +142,13 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
             setup.preparer = None;
         }
     }
-    let evidence = lake.pack(&setup, (&seals, &gone), borders, &beside).await?;
-    beside.done()?;
-    summary(settings.format, &export.out, &evidence);
+    let evidence = lake.write_pack(&setup, (&seals, &gone), borders, &beside).await?;
+    beside.move_into_place()?;
+    print_export_summary(settings.format, &export.out, &evidence);
     Ok(if evidence.doubts.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-fn summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
+fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
     let incomplete = evidence.incomplete();
     let exceptions = evidence.exceptions();
     let doubts: Vec<String> = evidence.doubts.iter().map(ToString::to_string).collect();
@@ -161,20 +163,20 @@ fn summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
     lines.push(format!("Report: {} (also .html and .xlsx)", out.join("report.pdf").display()));
     let text = lines.join("\n");
     let json = json!({"out": out, "records": records, "conclusion": conclusion, "exceptions": exceptions, "incomplete": incomplete, "doubts": doubts});
-    sentence(format, &text, &json);
+    print_result(format, &text, &json);
 }
 
 /// Verifies a pack against the given key and anchors.
-fn checked(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
+fn verify_pack(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
     let key = |path: &std::path::PathBuf| {
-        let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
-        text.parse::<PublicKey>().map_err(|error| file(path, error))
+        let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+        text.parse::<PublicKey>().map_err(|error| file_error(path, error))
     };
     let keys: Vec<PublicKey> = trusted.key.iter().map(key).collect::<Result<_>>()?;
-    let anchors = anchors(&trusted.anchor)?;
+    let anchors = parse_anchors(&trusted.anchor)?;
     let trusted = TrustRoots { keys: &keys, anchors: &anchors, version: VERSION };
     verify::verify(&PackDirectory::new(dir), &trusted).map_err(|error| {
-        Failure::no(format!("cannot read evidence pack {}: {error}", dir.display()))
+        Failure::other(format!("cannot read evidence pack {}: {error}", dir.display()))
     })
 }
 
@@ -184,7 +186,7 @@ fn verify(
     records_only: bool,
     trusted: &args::Trusted,
 ) -> Result<CommandOutcome> {
-    let verdict = checked(dir, trusted)?;
+    let verdict = verify_pack(dir, trusted)?;
     let mut findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
     // A forger chooses the format, so unverified documents must fail by default.
     if !records_only && !verdict.unverified_files.is_empty() {
@@ -193,7 +195,7 @@ fn verify(
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
         Some(evidence) if is_intact => {
-            verified_text(evidence, &verdict.unverified_files, trusted.key.is_some())
+            describe_verification(evidence, &verdict.unverified_files, trusted.key.is_some())
         }
         _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
@@ -204,12 +206,16 @@ fn verify(
         "not_proven": not_proven,
         "unverified_files": verdict.unverified_files,
     });
-    sentence(settings.format, &text, &json);
+    print_result(settings.format, &text, &json);
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// Describes what a successful verification proved, and what it did not.
-fn verified_text(evidence: &Evidence, unverified_files: &[String], has_key: bool) -> String {
+fn describe_verification(
+    evidence: &Evidence,
+    unverified_files: &[String],
+    has_key: bool,
+) -> String {
     let last = &evidence.seals.last;
     let mut lines = vec![format!(
         "Verified {} records against checkpoint {} of {} (key {}). The populations and the exceptions found match the records.",

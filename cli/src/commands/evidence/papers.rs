@@ -3,23 +3,23 @@
 use serde_json::json;
 use writ_evidence::sample::{ApprovalCheck, Sample, WorkingPaper};
 
-use crate::output::{OutputFormat, document, say};
+use crate::output::{OutputFormat, print_json, say};
 
-fn yes(is: bool) -> &'static str {
+fn yes_or_no(is: bool) -> &'static str {
     if is { "yes" } else { "NO" }
 }
 
 /// Prints a sample. The JSON form includes the hashes of each proof.
-pub(super) fn show(format: OutputFormat, sample: &Sample) {
+pub(super) fn print_sample(format: OutputFormat, sample: &Sample) {
     if format == OutputFormat::Json {
-        return document(&json!(sample));
+        return print_json(&json!(sample));
     }
     let Sample { seed, population, papers } = sample;
     say!("{} of {population} statements, selected with seed `{seed}`", papers.len());
-    papers.iter().for_each(paper);
+    papers.iter().for_each(print_working_paper);
 }
 
-fn paper(paper: &WorkingPaper) {
+fn print_working_paper(paper: &WorkingPaper) {
     let row = &paper.statement;
     let who = row.actor_user.as_deref().unwrap_or("nobody");
     let for_whom = match &*row.on_behalf_of {
@@ -37,12 +37,12 @@ fn paper(paper: &WorkingPaper) {
         None => say!("  approval  none was used"),
         Some(ApprovalCheck { approval, before, by_others, same_digest }) => {
             let by = approval.approved_by.as_deref().unwrap_or("nobody");
-            let same = same_digest.map_or("unknown", yes);
+            let same = same_digest.map_or("unknown", yes_or_no);
             say!("  approval  {} by {by}", approval.approval_id);
             say!(
                 "            before it ran: {}; independent approver: {}; ran as approved: {same}",
-                yes(*before),
-                yes(*by_others)
+                yes_or_no(*before),
+                yes_or_no(*by_others)
             );
         }
     }

@@ -12,17 +12,17 @@ use writ_model::config::{CredentialRef, Database, LimitedLogin};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::{ChosenRole, PROBLEM_COLUMNS, problem_rows, read_all};
+use super::{ChosenRole, PROBLEM_COLUMNS, problem_rows, read_role_states};
 use crate::client;
 use crate::commands::auth::connect_to_edge;
 use crate::commands::databases::await_edge;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{note, whole_rows};
-use crate::settings::{ClientSettings, secret_file};
+use crate::output::{print_note, print_rows_wrapped};
+use crate::settings::{ClientSettings, read_or_create_secret};
 use crate::setup::layout;
 
 /// Returns the settings of the Vault that the `vault` command is logged in to.
-fn vault() -> Option<VaultConfig> {
+fn vault_cli_config() -> Option<VaultConfig> {
     Some(VaultConfig {
         address: std::env::var("VAULT_ADDR").ok()?,
         token_file: std::env::home_dir().unwrap_or_default().join(".vault-token"),
@@ -32,19 +32,19 @@ fn vault() -> Option<VaultConfig> {
 }
 
 /// Creates a password file unless it exists. It gets the directory's owner, so that the edge can read it.
-fn ensure_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
+fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     let path = dir.join(name);
     if path.exists() {
         return Ok(None);
     }
     let missing = |error| {
-        Failure::no(format!(
+        Failure::other(format!(
             "{}: {error}; run this on an edge's machine, or name the edge's credentials_dir with --credentials-dir",
             dir.display()
         ))
     };
     let owner = std::fs::metadata(dir).map_err(missing)?;
-    secret_file(&path)?;
+    read_or_create_secret(&path)?;
     let readable = || -> std::io::Result<()> {
         chown(&path, Some(owner.uid()), Some(owner.gid()))?;
         // The packages keep the directory as root's, and give the edge's group access to it.
@@ -52,7 +52,7 @@ fn ensure_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode))
     };
     if let Err(error) = readable() {
-        note(&format!("note: make sure that the edge can read {}: {error}", path.display()));
+        print_note(&format!("note: make sure that the edge can read {}: {error}", path.display()));
     }
     Ok(Some(path))
 }
@@ -78,10 +78,10 @@ pub(super) async fn run(
     (dir, administrator): (Option<PathBuf>, Option<(String, String)>),
 ) -> Result<CommandOutcome> {
     if entry.username.is_empty() {
-        return Err(Failure::no("only an administrator can set up a database's roles"));
+        return Err(Failure::other("only an administrator can set up a database's roles"));
     }
     if !entry.roles.is_empty() {
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "{name} maps principals to roles with --role; limit the privileges of those roles instead"
         )));
     }
@@ -103,18 +103,19 @@ pub(super) async fn run(
     let reply = client::submit(&mut admin, command).await?;
     await_edge(&mut admin, &entry, reply.epoch).await?;
     let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
-    note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
+    print_note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
     if roles.iter().any(|role| !role.is_in_use) {
-        note(
+        print_note(
             "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
         );
         for (key, login) in [("restricted", &entry.restricted), ("writer", &entry.writer)] {
-            login.iter().for_each(|it| note(&format!("  {key}: {}", as_yaml(it))));
+            login.iter().for_each(|it| print_note(&format!("  {key}: {}", login_as_yaml(it))));
         }
     }
-    let problems =
-        problem_rows(&read_all(&connect_to_edge(settings, edge, name).await?, roles).await?);
-    whole_rows(
+    let problems = problem_rows(
+        &read_role_states(&connect_to_edge(settings, edge, name).await?, roles).await?,
+    );
+    print_rows_wrapped(
         settings.format,
         &PROBLEM_COLUMNS,
         &problems,
@@ -136,7 +137,7 @@ async fn create_roles(
     let mut created = Vec::new();
     for login in &logins {
         if let CredentialRef::File(name) = &login.credential {
-            created.extend(ensure_file(&dir, name)?);
+            created.extend(ensure_password_file(&dir, name)?);
         }
     }
     let administrator = administrator.map(|(username, variable)| LimitedLogin {
@@ -149,24 +150,25 @@ async fn create_roles(
     let lists: crate::planes::CredentialLists = crate::planes::load_or_standard(None)?;
     let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
         .map_err(Failure::usage)?;
-    let credentials = CredentialSources::new(CredentialsConfig { dir, vault: vault(), allowed })
-        .map_err(Failure::usage)?;
+    let credentials =
+        CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
+            .map_err(Failure::usage)?;
     role_setup::apply(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
-        RoleSetupError::NotPermitted(said) => Failure::no(format!(
+        RoleSetupError::NotPermitted(said) => Failure::other(format!(
             "{} may not set up the roles: {said}. Name a role that may create roles and owns the tables: \
              WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
             connecting.username, database.name
         )),
-        RoleSetupError::Failed(reason) => Failure::no(format!("the roles were not set up: {reason}")),
+        RoleSetupError::Failed(reason) => Failure::other(format!("the roles were not set up: {reason}")),
     })?;
     for path in created {
-        note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
+        print_note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
     }
     Ok(())
 }
 
 /// Returns a login as `writ.yaml` declares it.
-fn as_yaml(login: &v1::LimitedLogin) -> String {
+fn login_as_yaml(login: &v1::LimitedLogin) -> String {
     use v1::credential_ref::From;
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let password = match login.credential.as_ref().and_then(|it| it.from.as_ref()) {

@@ -13,7 +13,7 @@ use super::auth::connect_to_edge;
 use super::databases::LoginOptions;
 use crate::args::HardenArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, note};
+use crate::output::{OutputFormat, print_note};
 use crate::settings::ClientSettings;
 use crate::{client, pg_client};
 
@@ -34,12 +34,14 @@ impl RoleState {
                 kind.as_str()
             )));
         }
-        let rows =
-            pg_client::rows(session, &format!("SELECT * FROM writ.role_privileges('{name}')"))
-                .await?;
+        let rows = pg_client::query_rows(
+            session,
+            &format!("SELECT * FROM writ.role_privileges('{name}')"),
+        )
+        .await?;
         let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
         let unreadable = |error| {
-            Failure::no(format!(
+            Failure::other(format!(
                 "the edge's answer cannot be read; use the edge's version of writ: {error}"
             ))
         };
@@ -58,12 +60,12 @@ impl RoleState {
     }
 
     /// Returns the differences between the role's privileges and those that it should have.
-    pub(crate) fn problems(&self) -> Vec<RoleProblem> {
+    pub(crate) fn privilege_problems(&self) -> Vec<RoleProblem> {
         self.plan().problems()
     }
 
     /// Returns the script that creates or corrects these roles.
-    pub(crate) fn script(roles: &[Self]) -> String {
+    pub(crate) fn setup_script(roles: &[Self]) -> String {
         RolePlan::script(&roles.iter().map(Self::plan).collect::<Vec<_>>())
     }
 }
@@ -81,7 +83,7 @@ struct ChosenRole {
     is_in_use: bool,
 }
 
-fn choose(entry: &v1::Database, given: [LoginOptions; 2]) -> Result<Vec<ChosenRole>> {
+fn choose_roles(entry: &v1::Database, given: [LoginOptions; 2]) -> Result<Vec<ChosenRole>> {
     let known = [
         (LoginKind::Restricted, &entry.restricted, "restricted"),
         (LoginKind::Writer, &entry.writer, "writer"),
@@ -105,7 +107,7 @@ fn choose(entry: &v1::Database, given: [LoginOptions; 2]) -> Result<Vec<ChosenRo
     known.into_iter().zip(given).map(choose).collect()
 }
 
-async fn read_all(session: &Client, roles: &[ChosenRole]) -> Result<Vec<RoleState>> {
+async fn read_role_states(session: &Client, roles: &[ChosenRole]) -> Result<Vec<RoleState>> {
     let mut states = Vec::new();
     for role in roles {
         states.push(RoleState::read(session, role.kind, &role.name).await?);
@@ -128,7 +130,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     let mut admin = client::connect(settings).await?;
     // Only administrators receive an entry's login roles.
     let entry = client::find_database(&mut admin, &name).await?;
-    let mut roles = choose(&entry, LoginOptions::of(login))?;
+    let mut roles = choose_roles(&entry, LoginOptions::from_args(login))?;
     let edge = match edge {
         Some(edge) => edge,
         None => super::connect::nearest_edge(settings, &name).await?,
@@ -137,11 +139,11 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     if check && roles.iter().any(|role| role.is_named) {
         roles.retain(|role| role.is_named);
     }
-    let states = read_all(&session, &roles).await?;
+    let states = read_role_states(&session, &roles).await?;
     if check {
-        return Ok(report(settings, &name, &states));
+        return Ok(print_role_problems(settings, &name, &states));
     }
-    let script = RoleState::script(&states);
+    let script = RoleState::setup_script(&states);
     if apply {
         let setup = (credentials_dir, admin_username.zip(admin_password_variable));
         #[cfg(feature = "edge")]
@@ -159,7 +161,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
         _ => print!("{script}"),
     }
     if !entry.username.is_empty() && roles.iter().any(|role| !role.is_in_use) {
-        note(&format!(
+        print_note(&format!(
             "note: nothing was changed. To set up both roles and use them, run `writ databases harden {name} --apply`"
         ));
     }
@@ -169,7 +171,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
 fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
     let of_role = |role: &RoleState| -> Vec<Value> {
         let row = |RoleProblem { kind, object, description }| json!({ "role": role.name, "problem": kind, "object": object, "description": description });
-        role.problems().into_iter().map(row).collect()
+        role.privilege_problems().into_iter().map(row).collect()
     };
     roles.iter().flat_map(of_role).collect()
 }
@@ -177,15 +179,19 @@ fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
 const PROBLEM_COLUMNS: [(&str, &str); 3] =
     [("ROLE", "role"), ("OBJECT", "object"), ("PROBLEM", "description")];
 
-fn report(settings: &ClientSettings, database: &str, roles: &[RoleState]) -> CommandOutcome {
+fn print_role_problems(
+    settings: &ClientSettings,
+    database: &str,
+    roles: &[RoleState],
+) -> CommandOutcome {
     let list = problem_rows(roles);
     let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
     let none = format!("{names} can read the unmasked columns of {database} and nothing else");
-    crate::output::whole_rows(settings.format, &PROBLEM_COLUMNS, &list, &none);
+    crate::output::print_rows_wrapped(settings.format, &PROBLEM_COLUMNS, &list, &none);
     if list.is_empty() {
         return CommandOutcome::Done;
     }
-    note(&format!(
+    print_note(&format!(
         "`writ databases harden {database} --apply` creates missing roles and resets their own grants. \
          Change the rest by hand, including grants to PUBLIC."
     ));
@@ -193,7 +199,7 @@ fn report(settings: &ClientSettings, database: &str, roles: &[RoleState]) -> Com
 }
 
 /// Returns the database role of the caller's sessions, and a description of what protects masked columns in them.
-pub(super) async fn session_barrier(
+pub(super) async fn session_protection(
     settings: &ClientSettings,
     database: &str,
 ) -> Result<(String, String)> {
@@ -202,7 +208,7 @@ pub(super) async fn session_barrier(
         Err(_) => super::connect::nearest_edge(settings, database).await?,
     };
     let session = connect_to_edge(settings, &edge, database).await?;
-    let rows = pg_client::rows(&session, "SELECT * FROM writ.session_login()").await?;
+    let rows = pg_client::query_rows(&session, "SELECT * FROM writ.session_login()").await?;
     let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
     let barrier = match column(0) == LoginKind::Main.as_str() {
         true => "main login: only the edge enforces masks".to_owned(),

@@ -117,17 +117,17 @@ impl CaseContext {
 
 impl PolicyCase {
     /// Compares the decision with the expectation.
-    fn check(&self, found: &ExplainedStatement) -> std::result::Result<(), String> {
+    fn check_expectation(&self, found: &ExplainedStatement) -> std::result::Result<(), String> {
         // A typo in the SQL or an outdated snapshot would otherwise pass as an expected refusal.
         for reason in &found.outcome.facts.opaque {
             match reason {
                 OpaqueReason::UnknownRelation(name) | OpaqueReason::UnknownColumn(name) => {
-                    return Err(missing(name));
+                    return Err(not_in_snapshot_message(name));
                 }
                 OpaqueReason::UntrustedFunction(name)
                     if found.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION =>
                 {
-                    return Err(missing(name));
+                    return Err(not_in_snapshot_message(name));
                 }
                 OpaqueReason::Syntax(why) => return Err(format!("the SQL is invalid: {why}")),
                 _ => {}
@@ -165,7 +165,7 @@ impl PolicyCase {
     }
 }
 
-fn missing(name: &str) -> String {
+fn not_in_snapshot_message(name: &str) -> String {
     format!(
         "the snapshot has no {name}; correct the SQL, or update the snapshot with `writ policy snapshot`"
     )
@@ -185,11 +185,11 @@ fn run_file(
 ) -> Result<Vec<CaseResult>> {
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let PolicyTestFile { database, principals: own, cases } =
-        crate::apply::parse_yaml(&files::text(path)?).map_err(invalid)?;
+        crate::apply::parse_yaml(&files::read_text(path)?).map_err(invalid)?;
     if cases.is_empty() {
         return Err(invalid("the file has no cases".to_owned()));
     }
-    let snapshot = &snapshots[snapshot::find(snapshots, &database)?];
+    let snapshot = &snapshots[snapshot::find_index(snapshots, &database)?];
     let (database, mut principals) = (SnapshotDatabase::new(snapshot), snapshot.principals());
     for (id, TestPrincipal { groups, on_behalf_of }) in own {
         let (display_name, disabled, token_generation, temporary) = Default::default();
@@ -214,7 +214,7 @@ fn run_file(
         let actor = resolve_actor(&principals, &case.who).map_err(|error| error.to_string())?;
         let context = case.context.for_actor(&actor)?;
         let masks = masks.entry((case.who.clone(), case.context.clone())).or_default();
-        case.check(&database.explain(policies, (&actor, &context), masks, &case.sql))
+        case.check_expectation(&database.explain(policies, (&actor, &context), masks, &case.sql))
     };
     let result = |case: &PolicyCase| CaseResult {
         file: path.display().to_string(),
@@ -226,7 +226,7 @@ fn run_file(
 
 /// Runs `writ policy test`. `max_age` is in milliseconds.
 pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<CommandOutcome> {
-    let paths = files::ending_with(dir, &[".test.yaml", ".test.yml"])?;
+    let paths = files::files_with_suffix(dir, &[".test.yaml", ".test.yml"])?;
     if paths.is_empty() {
         return Err(Failure::usage(format!(
             "{} has no test files; their names end in .test.yaml",
@@ -234,12 +234,13 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
         )));
     }
     let dirs = [dir.to_owned()];
-    let (policies, snapshots) = (files::compile(&files::read(&dirs)?)?, snapshot::beside(&dirs)?);
+    let (policies, snapshots) =
+        (files::compile(&files::read(&dirs)?)?, snapshot::load_from_directories(&dirs)?);
     if let Some(old) =
         snapshots.iter().find(|it| Timestamp(now_micros()).since(it.taken_at) > DurationMs(max_age))
     {
         let (name, age) = (full_name(&old.database), DurationMs(max_age).describe());
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
         )));
     }
@@ -253,7 +254,7 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
         let cases = results
             .iter()
             .map(|it| json!({ "file": it.file, "name": it.name, "failure": it.failure }));
-        crate::output::document(
+        crate::output::print_json(
             &json!({ "passed": results.len() - failed, "failed": failed, "cases": cases.collect::<Vec<_>>() }),
         );
     } else {

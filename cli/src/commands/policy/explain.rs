@@ -17,7 +17,7 @@ use super::{files, installation, visibility};
 use crate::args::ExplainArgs;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{now_micros, object};
+use crate::output::{now_micros, print_object};
 use crate::settings::ClientSettings;
 
 /// A database as its snapshot describes it.
@@ -88,7 +88,10 @@ impl SnapshotDatabase {
                 masks.iter().filter_map(|it| it.relation(&table.schema, &table.name)).flatten();
             let read = of_table.filter(|(column, _)| table.columns.contains(*column));
             masked.extend(read.map(|(column, mask)| {
-                (format!("{}.{}.{column}", table.schema, table.name), visibility::shown(mask))
+                (
+                    format!("{}.{}.{column}", table.schema, table.name),
+                    visibility::describe_mask(mask),
+                )
             }));
         }
         ExplainedStatement { outcome, masked }
@@ -102,19 +105,19 @@ pub(super) async fn run(
 ) -> Result<CommandOutcome> {
     let ExplainArgs { who, database, sql, policies, offline } = arguments;
     let (snapshot, files) = if *offline {
-        let mut snapshots = snapshot::beside(policies)?;
-        (snapshots.swap_remove(snapshot::find(&snapshots, database)?), files::read(policies)?)
+        let mut snapshots = snapshot::load_from_directories(policies)?;
+        (snapshots.swap_remove(snapshot::find_index(&snapshots, database)?), files::read(policies)?)
     } else {
         let mut admin = client::connect(settings).await?;
-        let database = installation::database(&mut admin, database).await?;
+        let database = installation::fetch_database(&mut admin, database).await?;
         (
-            SchemaSnapshot::take(settings, &mut admin, database).await?,
-            files::given_or_in_force(&mut admin, policies).await?,
+            SchemaSnapshot::capture(settings, &mut admin, database).await?,
+            files::read_or_fetch_active(&mut admin, policies).await?,
         )
     };
     let now = Timestamp(now_micros());
     let actor = resolve_actor(&snapshot.principals(), who)
-        .map_err(|error| Failure::no(error.to_string()))?
+        .map_err(|error| Failure::other(error.to_string()))?
         .at(now);
     let delegated = sample_delegation(&actor, SessionChannel::Postgres).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at(now) };
@@ -124,12 +127,13 @@ pub(super) async fn run(
         &mut None,
         sql,
     );
-    let mut value = document(&explained);
+    let mut value = explanation_json(&explained);
     if settings.format == crate::output::OutputFormat::Table {
-        let masks = explained.masked.iter().map(|(column, mask)| match visibility::caveat(mask) {
-            Some(caveat) => format!("{column}: {mask} ({caveat})"),
-            None => format!("{column}: {mask}"),
-        });
+        let masks =
+            explained.masked.iter().map(|(column, mask)| match visibility::mask_caveat(mask) {
+                Some(caveat) => format!("{column}: {mask} ({caveat})"),
+                None => format!("{column}: {mask}"),
+            });
         value["masks"] = json!(masks.collect::<Vec<_>>().join("\n"));
     }
     let fields = [
@@ -143,11 +147,11 @@ pub(super) async fn run(
         ("Masks", "masks"),
         ("Runs as", "rewritten_sql"),
     ];
-    object(settings.format, &fields, &value);
+    print_object(settings.format, &fields, &value);
     Ok(if explained.decision() == "deny" { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
-fn document(explained: &ExplainedStatement) -> Value {
+fn explanation_json(explained: &ExplainedStatement) -> Value {
     let DecisionOutcome { decision, rewritten, .. } = &explained.outcome;
     let mut value = json!({ "decision": explained.decision(), "reason": explained.reason(), "rules": explained.rules() });
     if let Verdict::Deny(denial) = &decision.verdict {
@@ -168,7 +172,7 @@ fn document(explained: &ExplainedStatement) -> Value {
                 .join(", then ")
         );
     }
-    value["limits"] = json!(limits(&decision.limits));
+    value["limits"] = json!(describe_limits(&decision.limits));
     if decision.limits.budgets.iter().any(|it| it.span != BudgetWindow::Delegation) {
         value["assumes"] = json!("no budget is used up; only an edge knows the current usage");
     }
@@ -182,7 +186,7 @@ fn document(explained: &ExplainedStatement) -> Value {
 }
 
 /// Describes the limits that policy sets. A delegation's budget is its person's choice, and is left out.
-fn limits(limits: &Limits) -> Vec<String> {
+fn describe_limits(limits: &Limits) -> Vec<String> {
     let mut all = vec![
         (limits.rows_max, "rows".to_owned()),
         (limits.bytes_max, "bytes".to_owned()),

@@ -7,7 +7,7 @@ use writ_policy::Policies;
 use writ_proto::v1;
 
 use crate::client::AdminClient;
-use crate::failure::{Failure, Result, file};
+use crate::failure::{Failure, Result, file_error};
 
 /// Reads the given files, and the `.cedar` files of the given directories in name order. A
 /// directory's subdirectory `pack` holds replacements for the default pack.
@@ -18,33 +18,36 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<PolicyFile>> {
             found.push(path.clone());
             continue;
         }
-        let mut inside = ending_with(path, &[".cedar"])?;
-        inside.extend(ending_with(&path.join("pack"), &[".cedar"]).unwrap_or_default());
+        let mut inside = files_with_suffix(path, &[".cedar"])?;
+        inside.extend(files_with_suffix(&path.join("pack"), &[".cedar"]).unwrap_or_default());
         inside.sort();
         if inside.is_empty() {
             return Err(Failure::usage(format!("{} has no .cedar files", path.display())));
         }
         found.extend(inside);
     }
-    found.iter().map(|path| Ok(PolicyFile { name: name_of(path), text: text(path)? })).collect()
+    found
+        .iter()
+        .map(|path| Ok(PolicyFile { name: policy_file_name(path), text: read_text(path)? }))
+        .collect()
 }
 
 /// Returns the files in `directory` whose names have one of these endings, in name order.
-pub(crate) fn ending_with(directory: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(directory).map_err(|error| file(directory, error))?;
+pub(crate) fn files_with_suffix(directory: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory).map_err(|error| file_error(directory, error))?;
     let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending)));
     paths.sort();
     Ok(paths)
 }
 
-pub(super) fn text(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).map_err(|error| file(path, error))
+pub(super) fn read_text(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).map_err(|error| file_error(path, error))
 }
 
 /// Returns a file's name in the policy set. This is its base name, prefixed with `pack/` if it
 /// replaces a file of the default pack.
-fn name_of(path: &Path) -> String {
+fn policy_file_name(path: &Path) -> String {
     let last = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
     let name = last(path).unwrap_or_default();
     let below = path.parent().and_then(last).map(|folder| format!("{folder}/{name}"));
@@ -55,11 +58,11 @@ fn name_of(path: &Path) -> String {
 /// Compiles the files together with the default pack, as an edge would.
 pub(super) fn compile(files: &[PolicyFile]) -> Result<Policies> {
     Policies::compile(&writ_policy::with_default_pack(files))
-        .map_err(|error| Failure::no(error.to_string()))
+        .map_err(|error| Failure::other(error.to_string()))
 }
 
 /// Returns the files in force, without the default pack.
-pub(crate) async fn in_force(admin: &mut AdminClient) -> Result<Vec<PolicyFile>> {
+pub(crate) async fn fetch_active(admin: &mut AdminClient) -> Result<Vec<PolicyFile>> {
     Ok(admin
         .show_policies(v1::Empty {})
         .await?
@@ -71,11 +74,11 @@ pub(crate) async fn in_force(admin: &mut AdminClient) -> Result<Vec<PolicyFile>>
 }
 
 /// Reads `paths`, or returns the files in force if there are none.
-pub(super) async fn given_or_in_force(
+pub(super) async fn read_or_fetch_active(
     admin: &mut AdminClient,
     paths: &[PathBuf],
 ) -> Result<Vec<PolicyFile>> {
-    if paths.is_empty() { in_force(admin).await } else { read(paths) }
+    if paths.is_empty() { fetch_active(admin).await } else { read(paths) }
 }
 
 #[cfg(test)]
@@ -83,8 +86,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_the_pack_is_replaced_by_one_of_its_name() {
-        let named = |path: &str| name_of(Path::new(path));
+    fn only_default_pack_overrides_keep_the_pack_prefix() {
+        let named = |path: &str| policy_file_name(Path::new(path));
         assert_eq!(named("mine/pack/guardrails.cedar"), "pack/guardrails.cedar");
         assert_eq!(named("pack/guardrails.cedar"), "pack/guardrails.cedar");
         assert_eq!(named("guardrails.cedar"), "guardrails.cedar");

@@ -14,9 +14,9 @@ use writ_proto::v1;
 use super::files;
 use crate::args::PolicyApprovalArgs;
 use crate::client::{self, AdminClient};
-use crate::commands::databases::done;
+use crate::commands::databases::print_submitted;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{moment, rows, sentence};
+use crate::output::{format_time, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// The events that change the inputs of decisions, or approve such a change.
@@ -66,8 +66,8 @@ struct Vote {
 #[derive(Default)]
 pub(super) struct PolicyVersion {
     epoch: u64,
-    pub(super) at: i64,
-    by: String,
+    pub(super) applied_at: i64,
+    applied_by: String,
     approved_by: Vec<PrincipalId>,
     pub(super) files: Vec<PolicyFile>,
 }
@@ -95,9 +95,9 @@ impl PolicyHistory {
                 .iter()
                 .any(|start| event.kind.starts_with(start))
             {
-                history.apply(
+                history.apply_event(
                     serde_json::from_str(&event.payload_json)
-                        .map_err(super::installation::unread)?,
+                        .map_err(super::installation::decode_error)?,
                     event,
                 );
             }
@@ -105,7 +105,7 @@ impl PolicyHistory {
         Ok(history)
     }
 
-    fn apply(
+    fn apply_event(
         &mut self,
         change: DecisionInputEvent,
         v1::Event { epoch, at_micros, actor, .. }: v1::Event,
@@ -118,8 +118,8 @@ impl PolicyHistory {
                 let approved_by = used.map(|(_, voters)| voters).unwrap_or_default();
                 self.versions.push(PolicyVersion {
                     epoch,
-                    at: at_micros,
-                    by: actor,
+                    applied_at: at_micros,
+                    applied_by: actor,
                     approved_by,
                     files,
                 })
@@ -132,51 +132,59 @@ impl PolicyHistory {
                 _ = self.principals.insert(principal.id.clone(), [(epoch, principal)].into())
             }
             E::PrincipalGroupsSet { id, groups } => {
-                self.change(&id, epoch, |it| it.groups = groups)
+                self.update_principal(&id, epoch, |it| it.groups = groups)
             }
-            E::PrincipalDisabled { id } => self.change(&id, epoch, |it| it.temporary.clear()),
-            E::AccessRevoked { id, request } => {
-                self.change(&id, epoch, |it| it.temporary.retain(|it| it.request != request))
+            E::PrincipalDisabled { id } => {
+                self.update_principal(&id, epoch, |it| it.temporary.clear())
             }
-            E::AccessGranted { id, request, group, until } => self.change(&id, epoch, |it| {
-                it.temporary.retain(|it| it.until.0 > at_micros);
-                it.temporary.push(TemporaryMembership { request, group, until });
-            }),
+            E::AccessRevoked { id, request } => self
+                .update_principal(&id, epoch, |it| it.temporary.retain(|it| it.request != request)),
+            E::AccessGranted { id, request, group, until } => {
+                self.update_principal(&id, epoch, |it| {
+                    it.temporary.retain(|it| it.until.0 > at_micros);
+                    it.temporary.push(TemporaryMembership { request, group, until });
+                })
+            }
             E::Other => {}
         }
     }
 
-    fn change(&mut self, id: &PrincipalId, epoch: u64, change: impl FnOnce(&mut Principal)) {
-        if let Some(mut principal) = self.principal(id, u64::MAX).cloned() {
+    fn update_principal(
+        &mut self,
+        id: &PrincipalId,
+        epoch: u64,
+        change: impl FnOnce(&mut Principal),
+    ) {
+        if let Some(mut principal) = self.principal_at_epoch(id, u64::MAX).cloned() {
             change(&mut principal);
             self.principals.entry(id.clone()).or_default().insert(epoch, principal);
         }
     }
 
     /// Returns a principal as it was in `epoch`.
-    pub(super) fn principal(&self, id: &PrincipalId, epoch: u64) -> Option<&Principal> {
+    pub(super) fn principal_at_epoch(&self, id: &PrincipalId, epoch: u64) -> Option<&Principal> {
         Some(self.principals.get(id)?.range(..=epoch).next_back()?.1)
     }
 
     /// Returns the number of the version that was in force in `epoch`.
-    pub(super) fn number_in(&self, epoch: u64) -> usize {
+    pub(super) fn version_at_epoch(&self, epoch: u64) -> usize {
         self.versions.partition_point(|it| it.epoch <= epoch).saturating_sub(1)
     }
 
     /// Returns the number of the version in force.
-    pub(super) fn current(&self) -> usize {
+    pub(super) fn current_version(&self) -> usize {
         self.versions.len() - 1
     }
 
-    fn previous(&self) -> Result<usize> {
-        self.current().checked_sub(1).ok_or_else(|| {
-            Failure::no("no policy has been applied yet, so there is no earlier version")
+    fn previous_version(&self) -> Result<usize> {
+        self.current_version().checked_sub(1).ok_or_else(|| {
+            Failure::other("no policy has been applied yet, so there is no earlier version")
         })
     }
 
-    fn files(&self, number: usize) -> Result<&[PolicyFile]> {
+    fn version_files(&self, number: usize) -> Result<&[PolicyFile]> {
         let unknown =
-            || Failure::no(format!("there is no version {number}; see `writ policy history`"));
+            || Failure::other(format!("there is no version {number}; see `writ policy history`"));
         Ok(&self.versions.get(number).ok_or_else(unknown)?.files)
     }
 }
@@ -185,7 +193,7 @@ impl PolicyHistory {
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let history = PolicyHistory::load(&mut client::connect(settings).await?).await?;
     let row = |(number, pair): (usize, &[PolicyVersion])| {
-        let (before, PolicyVersion { at, by, approved_by, files, epoch }) =
+        let (before, PolicyVersion { applied_at: at, applied_by: by, approved_by, files, epoch }) =
             (&pair[0].files, &pair[1]);
         let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
             (None, _) => format!("added {name}"),
@@ -193,7 +201,7 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
             _ => format!("changed {name}"),
         });
         let changes: Vec<String> = changes.collect();
-        json!({ "version": number, "at": moment(*at), "by": by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
+        json!({ "version": number, "at": format_time(*at), "by": by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
     };
     let list: Vec<Value> = (1..).zip(history.versions.windows(2)).map(row).collect();
     let columns = [
@@ -204,7 +212,7 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("DIGEST", "digest"),
         ("CHANGES", "changes"),
     ];
-    rows(
+    print_rows(
         settings.format,
         &columns,
         &list,
@@ -220,16 +228,16 @@ pub(super) async fn diff(
     to: Option<String>,
 ) -> Result<CommandOutcome> {
     let history = PolicyHistory::load(&mut client::connect(settings).await?).await?;
-    let current = history.current().to_string();
+    let current = history.current_version().to_string();
     let (from, to) = match (from, to) {
         (Some(from), Some(to)) => (from, to),
         (Some(path), None) if path.parse::<usize>().is_err() => (current, path),
         (Some(from), None) => (from, current),
-        (None, _) => (history.previous()?.to_string(), current),
+        (None, _) => (history.previous_version()?.to_string(), current),
     };
     let load = |name: &str| match name.parse() {
         Ok(number) => {
-            Ok::<_, Failure>((format!("version {number}"), history.files(number)?.to_vec()))
+            Ok::<_, Failure>((format!("version {number}"), history.version_files(number)?.to_vec()))
         }
         Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
     };
@@ -240,7 +248,7 @@ pub(super) async fn diff(
     } else {
         patch.trim_end().to_owned()
     };
-    sentence(settings.format, &text, &json!({ "from": from, "to": to, "diff": patch }));
+    print_result(settings.format, &text, &json!({ "from": from, "to": to, "diff": patch }));
     Ok(CommandOutcome::Done)
 }
 
@@ -252,13 +260,13 @@ pub(super) async fn roll_back(
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let history = PolicyHistory::load(&mut admin).await?;
-    let number = number.map_or_else(|| history.previous(), Ok)?;
+    let number = number.map_or_else(|| history.previous_version(), Ok)?;
     let reply = super::submit(
         (settings, &mut admin),
-        history.files(number)?,
-        policy_digest(history.files(history.current())?),
+        history.version_files(number)?,
+        policy_digest(history.version_files(history.current_version())?),
         approval,
     )
     .await?;
-    done(settings, &format!("the files of version {number} are in force"), reply)
+    print_submitted(settings, &format!("the files of version {number} are in force"), reply)
 }

@@ -18,12 +18,12 @@ use crate::settings::ClientSettings;
 /// Principals by id.
 pub(super) type PrincipalMap = BTreeMap<PrincipalId, Principal>;
 
-pub(super) fn unread(error: impl std::fmt::Display) -> Failure {
-    Failure::no(format!("could not decode the server's response: {error}"))
+pub(super) fn decode_error(error: impl std::fmt::Display) -> Failure {
+    Failure::other(format!("could not decode the server's response: {error}"))
 }
 
 /// Returns all principals and the names of all groups.
-pub(super) async fn identities(
+pub(super) async fn fetch_identities(
     admin: &mut AdminClient,
 ) -> Result<(PrincipalMap, BTreeSet<String>)> {
     let v1::ListIdentitiesReply { principals, groups, withheld: _ } =
@@ -32,12 +32,12 @@ pub(super) async fn identities(
         groups.into_iter().chain(principals.iter().flat_map(|it| it.groups.clone())).collect();
     let principals = principals
         .into_iter()
-        .map(|it| Principal::try_from(it).map(|it| (it.id.clone(), it)).map_err(unread));
+        .map(|it| Principal::try_from(it).map(|it| (it.id.clone(), it)).map_err(decode_error));
     Ok((principals.collect::<Result<_>>()?, groups))
 }
 
 /// Returns all databases. Only administrators receive their role mappings.
-pub(super) async fn databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
+pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
     let v1::ListEnvironmentsReply { databases: all, environments, .. } =
         admin.list_environments(v1::Empty {}).await?.into_inner();
     let own = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
@@ -47,9 +47,12 @@ pub(super) async fn databases(admin: &mut AdminClient) -> Result<Vec<DatabasePro
         let setting = environments.iter().find(|it| it.name == environment).map(|it| it.protected);
         Ok(DatabaseProfile {
             protected: setting.unwrap_or(Some(true)),
-            name: name.parse().map_err(unread)?,
-            environment: environment.parse().map_err(unread)?,
-            roles: roles.iter().map(|rule| rule.parse().map_err(unread)).collect::<Result<_>>()?,
+            name: name.parse().map_err(decode_error)?,
+            environment: environment.parse().map_err(decode_error)?,
+            roles: roles
+                .iter()
+                .map(|rule| rule.parse().map_err(decode_error))
+                .collect::<Result<_>>()?,
             tags: tags.into_iter().collect(),
             owner,
         })
@@ -58,8 +61,11 @@ pub(super) async fn databases(admin: &mut AdminClient) -> Result<Vec<DatabasePro
 }
 
 /// Returns the database that `NAME` or `ENVIRONMENT/NAME` refers to.
-pub(super) async fn database(admin: &mut AdminClient, reference: &str) -> Result<DatabaseProfile> {
-    let all = databases(admin).await?;
+pub(super) async fn fetch_database(
+    admin: &mut AdminClient,
+    reference: &str,
+) -> Result<DatabaseProfile> {
+    let all = fetch_databases(admin).await?;
     Ok(writ_model::database_reference::resolve(reference, all, |it| {
         (it.environment.as_str(), it.name.as_str())
     })?)
@@ -70,27 +76,27 @@ pub(super) fn full_name(database: &DatabaseProfile) -> String {
     qualified(database.environment.as_str(), database.name.as_str())
 }
 
-pub(super) async fn classifications(
+pub(super) async fn fetch_classifications(
     admin: &mut AdminClient,
     database: &DatabaseProfile,
 ) -> Result<Vec<ColumnClassification>> {
     let request = v1::ShowClassificationRequest { database: full_name(database) };
     let columns = admin.show_classification(request).await?.into_inner().columns;
-    columns.into_iter().map(|it| it.try_into().map_err(unread)).collect()
+    columns.into_iter().map(|it| it.try_into().map_err(decode_error)).collect()
 }
 
 /// Returns the catalog that the database's edges decide with.
-pub(super) async fn catalog(
+pub(super) async fn fetch_catalog(
     settings: &ClientSettings,
     database: &DatabaseProfile,
 ) -> Result<CatalogSnapshot> {
     let name = full_name(database);
     let session = connect_to_edge(settings, &nearest_edge(settings, &name).await?, &name).await?;
-    let rows = pg_client::rows(&session, CATALOG_CALL).await.map_err(|error| {
-        Failure::no(format!(
+    let rows = pg_client::query_rows(&session, CATALOG_CALL).await.map_err(|error| {
+        Failure::other(format!(
             "could not read the schema of {name}, which takes a member of admins: {error}"
         ))
     })?;
     serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-        .map_err(unread)
+        .map_err(decode_error)
 }

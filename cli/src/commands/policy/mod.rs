@@ -22,11 +22,11 @@ use writ_model::text::counted;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::done;
+use super::databases::print_submitted;
 use crate::args::{ApplyPolicyArgs, PolicyApprovalArgs, PolicyCommand};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, note, sentence};
+use crate::output::{OutputFormat, print_note, print_result};
 use crate::settings::ClientSettings;
 use names::KnownNames;
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(
         PolicyCommand::Sees { who, database, column, policies } => {
             visibility::run(
                 settings,
-                visibility::VisibilityQuery { who, database, column, policies },
+                visibility::VisibilityQuery { principal: who, database, column, policies },
             )
             .await
         }
@@ -76,28 +76,33 @@ async fn check(
             }
             Err(error) => (error.problems.iter().map(ToString::to_string).collect(), Vec::new()),
         };
-    let snapshots = snapshot::beside(paths)?;
+    let snapshots = snapshot::load_from_directories(paths)?;
     let unknown = match (snapshots.is_empty(), settings.has_login()) {
         _ if !problems.is_empty() => Ok(Vec::new()),
-        (false, _) => Ok(KnownNames::of_snapshots(&snapshots).unknown_in(&files)),
+        (false, _) => Ok(KnownNames::from_snapshots(&snapshots).unknown_name_messages(&files)),
         (true, true) => {
             async {
-                names::unknown_online(settings, &mut client::connect(settings).await?, &files, &[])
-                    .await
+                names::check_names_online(
+                    settings,
+                    &mut client::connect(settings).await?,
+                    &files,
+                    &[],
+                )
+                .await
             }
             .await
         }
-        (true, false) => Err(Failure::no("you are not logged in")),
+        (true, false) => Err(Failure::other("you are not logged in")),
     };
     let names_checked = unknown.is_ok();
     match unknown {
         Ok(unknown) if allow_unknown => warnings.extend(unknown),
-        Ok(unknown) => problems.extend(with_advice(unknown)),
+        Ok(unknown) => problems.extend(add_unknown_names_hint(unknown)),
         Err(why) => warnings.push(format!(
             "the names of groups, tables and tags were not checked: {why}; log in as an administrator, or run `writ policy snapshot`"
         )),
     }
-    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
     let (is_valid, problem) = (problems.is_empty(), problems.join("\n"));
     let text = if is_valid {
         format!("{} policy files compile, including the default pack", all.len())
@@ -105,11 +110,11 @@ async fn check(
         problem.clone()
     };
     let value = json!({ "ok": is_valid, "files": all.len(), "problem": problem, "warnings": warnings, "names_checked": names_checked });
-    sentence(settings.format, &text, &value);
+    print_result(settings.format, &text, &value);
     Ok(if is_valid { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-fn with_advice(mut unknown: Vec<String>) -> Vec<String> {
+fn add_unknown_names_hint(mut unknown: Vec<String>) -> Vec<String> {
     let advice = "correct the names, refresh a saved snapshot with `writ policy snapshot`, or add --allow-unknown if they will exist later";
     unknown.extend((!unknown.is_empty()).then(|| advice.to_owned()));
     unknown
@@ -126,14 +131,14 @@ pub(crate) async fn read_checked(
     files::compile(&files)?
         .warnings()
         .iter()
-        .for_each(|warning| note(&format!("warning: {warning}")));
+        .for_each(|warning| print_note(&format!("warning: {warning}")));
     let mut admin = client::connect(settings).await?;
-    let unknown = names::unknown_online(settings, &mut admin, &files, declared).await?;
-    unknown
-        .iter()
-        .for_each(|line| note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" })));
+    let unknown = names::check_names_online(settings, &mut admin, &files, declared).await?;
+    unknown.iter().for_each(|line| {
+        print_note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" }))
+    });
     if !unknown.is_empty() && !allow_unknown {
-        return Err(Failure::no(
+        return Err(Failure::other(
             "nothing was applied; correct the names, or add --allow-unknown if they will exist later",
         ));
     }
@@ -149,7 +154,7 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
         counted(files.len() as u64, "policy file"),
         if files.len() == 1 { "is" } else { "are" }
     );
-    done(
+    print_submitted(
         settings,
         &what,
         submit((settings, &mut admin), &files, replaces.unwrap_or_default(), &approval).await?,
@@ -171,21 +176,22 @@ async fn submit(
     };
     // A plan takes time, so it is made only for a new request.
     let plan = match admin.submit(command("")).await {
-        Err(status) if client::awaited_request(&status) == Some("") => {
-            plan::for_approver((settings, lake), files).await
+        Err(status) if client::pending_request_id(&status) == Some("") => {
+            plan::plan_text_for_approver((settings, lake), files).await
         }
-        Err(status) if client::awaited_request(&status).is_some() => String::new(),
+        Err(status) if client::pending_request_id(&status).is_some() => String::new(),
         reply => return Ok(reply?.into_inner()),
     };
-    client::once_approved(admin, *wait, async |admin| admin.submit(command(&plan)).await).await
+    client::submit_with_approval(admin, *wait, async |admin| admin.submit(command(&plan)).await)
+        .await
 }
 
 async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOutcome> {
     let mut files = if default_pack && !settings.has_login() {
-        note("note: you are not logged in, so only the default pack is shown");
+        print_note("note: you are not logged in, so only the default pack is shown");
         Vec::new()
     } else {
-        files::in_force(&mut client::connect(settings).await?).await?
+        files::fetch_active(&mut client::connect(settings).await?).await?
     };
     if default_pack || files.is_empty() {
         files = writ_policy::with_default_pack(&files);
@@ -193,7 +199,7 @@ async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOu
     if settings.format == OutputFormat::Json {
         let list: Vec<Value> =
             files.iter().map(|f| json!({ "name": f.name, "text": f.text })).collect();
-        crate::output::document_line(&Value::Array(list));
+        crate::output::print_json_line(&Value::Array(list));
         return Ok(CommandOutcome::Done);
     }
     for f in files {

@@ -15,7 +15,7 @@ use super::installation::{self, PrincipalMap};
 use super::snapshot::SchemaSnapshot;
 use crate::client::AdminClient;
 use crate::failure::Result;
-use crate::output::note;
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The most edits by which a suggestion may differ from the unknown name.
@@ -40,7 +40,7 @@ impl KnownNames {
         known
     }
 
-    pub(super) fn of_snapshots(snapshots: &[SchemaSnapshot]) -> Self {
+    pub(super) fn from_snapshots(snapshots: &[SchemaSnapshot]) -> Self {
         let mut known = Self::built_in();
         for snapshot in snapshots {
             known.add_identities(&snapshot.principals(), &snapshot.groups);
@@ -98,29 +98,31 @@ impl KnownNames {
             .for_each(|it| self.add(Kind::Schema, entity_id(&[name, it])));
     }
 
-    fn of(&self, kind: Kind) -> impl Iterator<Item = &String> {
+    fn names_of_kind(&self, kind: Kind) -> impl Iterator<Item = &String> {
         self.0.get(&kind).into_iter().flatten()
     }
 
-    fn unknown(&self, files: &[PolicyFile]) -> Vec<PolicyReference> {
+    fn unknown_references(&self, files: &[PolicyFile]) -> Vec<PolicyReference> {
         let all: Vec<PolicyReference> = files.iter().flat_map(references).collect();
         let is_requestable =
             |name: &str| all.iter().any(|it| it.kind == Kind::RequestableGroup && it.name == name);
         let exists = |PolicyReference { kind, name, .. }: &PolicyReference| match kind {
             Kind::RequestableGroup => true,
             Kind::Group if is_requestable(name) => true,
-            Kind::TagPattern => self.of(Kind::Tag).any(|tag| is_like(tag, name)),
+            Kind::TagPattern => {
+                self.names_of_kind(Kind::Tag).any(|tag| matches_like_pattern(tag, name))
+            }
             _ => self.0.get(kind).is_some_and(|names| names.contains(name)),
         };
         all.iter().filter(|it| !exists(it)).cloned().collect()
     }
 
     /// Returns a message for each unknown name, with its position and the nearest known name.
-    pub(super) fn unknown_in(&self, files: &[PolicyFile]) -> Vec<String> {
+    pub(super) fn unknown_name_messages(&self, files: &[PolicyFile]) -> Vec<String> {
         let describe = |PolicyReference { kind, name, place }| {
             let edits = |known: &&String| strsim::damerau_levenshtein(known, &name);
             let near = self
-                .of(kind)
+                .names_of_kind(kind)
                 .min_by_key(edits)
                 .filter(|it| edits(it) <= EDITS_MAX.min(name.len() / 2));
             let near = near.map(|it| format!("; did you mean \"{it}\"?")).unwrap_or_default();
@@ -133,20 +135,22 @@ impl KnownNames {
                 ),
             }
         };
-        self.unknown(files).into_iter().map(describe).collect()
+        self.unknown_references(files).into_iter().map(describe).collect()
     }
 }
 
 /// Returns true if `text` matches a pattern of Cedar's `like`, in which `*` stands for any characters.
-fn is_like(text: &str, pattern: &str) -> bool {
+fn matches_like_pattern(text: &str, pattern: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
     text.strip_prefix(start).is_some_and(|text| {
-        (0..=text.len()).filter_map(|skipped| text.get(skipped..)).any(|it| is_like(it, rest))
+        (0..=text.len())
+            .filter_map(|skipped| text.get(skipped..))
+            .any(|it| matches_like_pattern(it, rest))
     })
 }
 
-/// Like [`KnownNames::unknown_in`], with the names of a running installation. Schemas are read only as far as needed.
-pub(super) async fn unknown_online(
+/// Like [`KnownNames::unknown_name_messages`], with the names of a running installation. Schemas are read only as far as needed.
+pub(super) async fn check_names_online(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     files: &[PolicyFile],
@@ -154,38 +158,41 @@ pub(super) async fn unknown_online(
 ) -> Result<Vec<String>> {
     let mut known = KnownNames::built_in();
     declared.iter().for_each(|(kind, name)| known.add(*kind, name));
-    if known.unknown(files).is_empty() {
+    if known.unknown_references(files).is_empty() {
         return Ok(Vec::new());
     }
-    let (principals, groups) = installation::identities(admin).await?;
+    let (principals, groups) = installation::fetch_identities(admin).await?;
     known.add_identities(&principals, &groups);
     let environments =
         admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner().environments;
     environments.into_iter().for_each(|it| known.add(Kind::Environment, it.name));
-    let databases = installation::databases(admin).await?;
+    let databases = installation::fetch_databases(admin).await?;
     databases.iter().for_each(|it| known.add_database(it, &[]));
     for database in &databases {
         let may_have = |known: &KnownNames, kinds: &[Kind]| {
             let is_here = |it: &PolicyReference| {
                 it.name.split_once('/').is_some_and(|(name, _)| name == database.name.as_str())
             };
-            known.unknown(files).iter().any(|it| is_here(it) || kinds.contains(&it.kind))
+            known.unknown_references(files).iter().any(|it| is_here(it) || kinds.contains(&it.kind))
         };
         if may_have(&known, &[Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern]) {
-            known.add_database(database, &installation::classifications(admin, database).await?);
+            known.add_database(
+                database,
+                &installation::fetch_classifications(admin, database).await?,
+            );
         }
         // Only an edge knows views and functions.
         if may_have(&known, &[Kind::ColumnOfAnyDatabase]) {
-            match installation::catalog(settings, database).await {
+            match installation::fetch_catalog(settings, database).await {
                 Ok(catalog) => known.add_catalog(database, &catalog),
-                Err(why) => note(&format!(
+                Err(why) => print_note(&format!(
                     "note: the views and functions of {} are not known: {why}",
                     database.name
                 )),
             }
         }
     }
-    Ok(known.unknown_in(files))
+    Ok(known.unknown_name_messages(files))
 }
 
 #[cfg(test)]
@@ -196,7 +203,7 @@ mod tests {
         let mut known = KnownNames::built_in();
         known.add(Kind::Group, "interns");
         known.add_column(["shop", "hr", "employees", "salary"]);
-        known.unknown_in(&[PolicyFile { name: "own.cedar".into(), text: text.into() }])
+        known.unknown_name_messages(&[PolicyFile { name: "own.cedar".into(), text: text.into() }])
     }
 
     #[test]
@@ -214,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_in_each_way_to_write_them() {
+    fn unknown_names_are_detected_in_every_cedar_syntax_form() {
         for (form, right, wrong) in [
             ("resource.tag == NAME", "pii.salary", "pii.salry"),
             ("NAME != resource.tag", "pii.salary", "pii.salry"),

@@ -7,7 +7,7 @@ use writ_proto::v1::{self, ApprovalStatus};
 use crate::args::ObserveArgs;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{moment, sentence};
+use crate::output::{format_time, print_result};
 use crate::settings::ClientSettings;
 
 /// Runs `writ policy observe`.
@@ -30,12 +30,12 @@ pub(super) async fn run(
                     "observe mode for {service} waits for another administrator: writ approvals approve {id}"
                 ),
             ),
-            _ => ("active", format!("{service} is in observe mode until {}", moment(ends_at))),
+            _ => ("active", format!("{service} is in observe mode until {}", format_time(ends_at))),
         };
-        sentence(
+        print_result(
             settings.format,
             &text,
-            &json!({ "id": id, "status": status, "ends_at": moment(ends_at) }),
+            &json!({ "id": id, "status": status, "ends_at": format_time(ends_at) }),
         );
         return Ok(CommandOutcome::Done);
     }
@@ -51,7 +51,7 @@ pub(super) async fn run(
             && it.request.as_ref().is_some_and(|it| it.principal == service)
     });
     if open.is_empty() {
-        return Err(Failure::no(format!("{service} is not in observe mode")));
+        return Err(Failure::other(format!("{service} is not in observe mode")));
     }
     for v1::Approval { id, .. } in open {
         client::submit(
@@ -60,7 +60,7 @@ pub(super) async fn run(
         )
         .await?;
     }
-    sentence(
+    print_result(
         settings.format,
         &format!("observe mode for {service} has ended"),
         &json!({ "status": "ended" }),

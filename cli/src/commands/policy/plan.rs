@@ -21,7 +21,7 @@ use super::{files, installation, names};
 use crate::args::{LakeAddress, PlanArgs, PlanFormat};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::note;
+use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// Context attributes, and the column that tells their values apart. It is read only if a rule needs it.
@@ -64,27 +64,36 @@ struct TrafficReplayer<'a> {
 
 impl TrafficReplayer<'_> {
     /// Returns the actor of a group as it was at `at`, and with the permanent groups that it has now.
-    fn actors(&self, group: &StatementGroup, at: Timestamp) -> Option<(Actor, Actor)> {
-        let ids =
-            group.list("actor_user").chain(group.list("on_behalf_of")).map(|id| id.parse().ok());
+    fn past_and_current_actor(
+        &self,
+        group: &StatementGroup,
+        at: Timestamp,
+    ) -> Option<(Actor, Actor)> {
+        let ids = group
+            .column_list("actor_user")
+            .chain(group.column_list("on_behalf_of"))
+            .map(|id| id.parse().ok());
         let ids: Vec<writ_model::PrincipalId> = ids.collect::<Option<_>>()?;
         let actor = |groups_of: u64| {
             let member = |(place, id)| {
-                let then = self.history.principal(id, group.number("epoch"))?.clone();
-                let groups = self.history.principal(id, groups_of)?.groups.clone();
+                let then =
+                    self.history.principal_at_epoch(id, group.column_number("epoch"))?.clone();
+                let groups = self.history.principal_at_epoch(id, groups_of)?.groups.clone();
                 Some(Principal { groups, on_behalf_of: ids.get(place + 1_usize).cloned(), ..then })
             };
             let mut chain =
                 ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
             Some(Actor { principal: chain.next()?, chain: chain.collect() }.at(at))
         };
-        Some((actor(group.number("epoch"))?, actor(u64::MAX)?))
+        Some((actor(group.column_number("epoch"))?, actor(u64::MAX)?))
     }
 
     /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
-    fn database(&self, group: &StatementGroup) -> Option<SimulatedDatabase> {
-        let (name, environment) =
-            (group.text("database").parse().ok()?, group.text("environment").parse().ok()?);
+    fn current_database(&self, group: &StatementGroup) -> Option<SimulatedDatabase> {
+        let (name, environment) = (
+            group.column_text("database").parse().ok()?,
+            group.column_text("environment").parse().ok()?,
+        );
         let known = self
             .databases
             .iter()
@@ -104,24 +113,27 @@ impl TrafficReplayer<'_> {
 
     fn replay(&mut self, traffic: &RecordedTraffic, group: &StatementGroup) -> ReplayResult {
         let (facts, sensitive) = traffic.facts(group).ok_or(ReplayObstacle::NoFacts)?;
-        let number = self.history.number_in(group.number("epoch"));
+        let number = self.history.version_at_epoch(group.column_number("epoch"));
         let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
         // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
         let moment = |column| {
-            let at = Timestamp(group.number(column));
-            self.actors(group, at).map(|actors| (at, actors)).ok_or(ReplayObstacle::NoHistory)
+            let at = Timestamp(group.column_number(column));
+            self.past_and_current_actor(group, at)
+                .map(|actors| (at, actors))
+                .ok_or(ReplayObstacle::NoHistory)
         };
         let mut moments = vec![moment("first_at")?, moment("last_at")?];
-        moments.dedup_by(|one, other| one.1 == other.1 && group.text("hour").is_empty());
+        moments.dedup_by(|one, other| one.1 == other.1 && group.column_text("hour").is_empty());
         let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
-        let key = format!("{:?}", (number, actors, CASE_COLUMNS.map(|column| group.text(column))));
+        let key =
+            format!("{:?}", (number, actors, CASE_COLUMNS.map(|column| group.column_text(column))));
         if let Some(known) = self.results.get(&key) {
             return known.clone();
         }
         let mut inputs = Vec::new();
         for (at, (actor_then, actor_now)) in moments {
             let contexts = self.unrecorded.contexts(
-                context(group, &actor_then, at),
+                recorded_context(group, &actor_then, at),
                 actor_then.principal.id.kind(),
                 facts,
             );
@@ -132,13 +144,13 @@ impl TrafficReplayer<'_> {
             };
             inputs.extend(contexts.into_iter().map(with_actors));
         }
-        let database = &self.database(group).ok_or(ReplayObstacle::NoHistory)?;
+        let database = &self.current_database(group).ok_or(ReplayObstacle::NoHistory)?;
         let statement = RecordedDecision {
             facts,
             sensitive,
             database,
-            decision: group.text("decision"),
-            rules: group.text("rules"),
+            decision: group.column_text("decision"),
+            rules: group.column_text("rules"),
         };
         let result = statement.replay(
             ReplayPolicies { recorded, current: self.current, proposed: self.proposed },
@@ -150,13 +162,13 @@ impl TrafficReplayer<'_> {
 }
 
 /// Returns the part of a group's context that the lake has.
-fn context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestContext {
-    let address = group.text("client_address");
+fn recorded_context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestContext {
+    let address = group.column_text("client_address");
     let mut delegated = sample_delegation(actor, SessionChannel::Postgres)
-        .filter(|_| group.text("delegated").starts_with('t'));
+        .filter(|_| group.column_text("delegated").starts_with('t'));
     if let Some(delegated) = &mut delegated {
         group
-            .text("purpose")
+            .column_text("purpose")
             .clone_into(&mut std::sync::Arc::make_mut(&mut delegated.delegation).purpose);
     }
     RequestContext {
@@ -164,8 +176,8 @@ fn context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestConte
             .parse()
             .ok()
             .or_else(|| address.parse::<SocketAddr>().ok().map(|it| it.ip())),
-        application_name: group.text("application_name").to_owned(),
-        rows_expected: group.text("rows_expected").parse().ok(),
+        application_name: group.column_text("application_name").to_owned(),
+        rows_expected: group.column_text("rows_expected").parse().ok(),
         delegated: delegated.map(Into::into),
         ..RequestContext::at(at)
     }
@@ -174,12 +186,13 @@ fn context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestConte
 /// Runs `writ policy plan`.
 pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Result<CommandOutcome> {
     let files = match arguments.request.clone() {
-        Some(id) => proposed_in(settings, id).await?,
+        Some(id) => fetch_proposed_files(settings, id).await?,
         None => files::read(&arguments.paths)?,
     };
-    let report = replay((settings, &arguments.lake), &files, DurationMs(arguments.since)).await?;
+    let report =
+        replay_traffic((settings, &arguments.lake), &files, DurationMs(arguments.since)).await?;
     report.print(settings.format, arguments.format);
-    Ok(if report.widens() || report.replayed() == 0 {
+    Ok(if report.widens_access() || report.replayed_count() == 0 {
         CommandOutcome::No
     } else {
         CommandOutcome::Done
@@ -187,8 +200,8 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
 }
 
 /// Returns the files that an approval request proposes.
-async fn proposed_in(settings: &ClientSettings, id: String) -> Result<Vec<PolicyFile>> {
-    let missing = Failure::no(format!("{id} does not propose a policy"));
+async fn fetch_proposed_files(settings: &ClientSettings, id: String) -> Result<Vec<PolicyFile>> {
+    let missing = Failure::other(format!("{id} does not propose a policy"));
     let approval = client::connect(settings)
         .await?
         .show_approval(v1::ShowApprovalRequest { id })
@@ -200,31 +213,31 @@ async fn proposed_in(settings: &ClientSettings, id: String) -> Result<Vec<Policy
 
 /// Returns the plan for an approval request, or the reason why there is none. A lake that is down must not
 /// block a change of policy.
-pub(crate) async fn for_approver(
+pub(crate) async fn plan_text_for_approver(
     lake: (&ClientSettings, &LakeAddress),
     files: &[PolicyFile],
 ) -> String {
-    note("replaying recent statements for the approver");
-    let mut text = match replay(lake, files, APPROVER_PERIOD).await {
-        Ok(report) => report.paragraphs(PlanFormat::List).join("\n\n"),
+    print_note("replaying recent statements for the approver");
+    let mut text = match replay_traffic(lake, files, APPROVER_PERIOD).await {
+        Ok(report) => report.render_paragraphs(PlanFormat::List).join("\n\n"),
         Err(failure) => format!("The effect is unknown, because there is no plan: {failure}"),
     };
     text.truncate(text.floor_char_boundary(SHOWN_TEXT_BYTES_MAX));
     text
 }
 
-async fn replay(
+async fn replay_traffic(
     (settings, lake): (&ClientSettings, &LakeAddress),
     files: &[PolicyFile],
     period: DurationMs,
 ) -> Result<PlanReport> {
     let (proposed, mut admin) = (files::compile(files)?, client::connect(settings).await?);
-    let unknown = names::unknown_online(settings, &mut admin, files, &[]).await?;
+    let unknown = names::check_names_online(settings, &mut admin, files, &[]).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     // An edge can lag behind, so the version before the one in force at the start counts too.
     let first = history
         .versions
-        .partition_point(|it| it.at <= traffic::start_of(period).0)
+        .partition_point(|it| it.applied_at <= traffic::period_start(period).0)
         .saturating_sub(2);
     let past = || history.versions.iter().map(|it| &it.files).enumerate().skip(first);
     let all: Vec<PolicyFile> = past()
@@ -238,7 +251,7 @@ async fn replay(
     let keys: Vec<&str> = keys.map(|(_, column)| column).collect();
     let traffic = RecordedTraffic::load((settings, lake), period, None, &keys).await?;
     if traffic.groups.is_empty() {
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "no statement was recorded in the last {}; use a longer --since",
             period.describe()
         )));
@@ -246,12 +259,12 @@ async fn replay(
     let versions: BTreeMap<usize, Policies> =
         past().filter_map(|(number, files)| Some((number, files::compile(files).ok()?))).collect();
     let current = versions
-        .get(&history.current())
-        .ok_or_else(|| Failure::no("the policy in force does not compile; upgrade writ"))?;
+        .get(&history.current_version())
+        .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
     let mut report = PlanReport::new(
         period,
         (current, &proposed),
-        policy_digest(&history.versions[history.current()].files),
+        policy_digest(&history.versions[history.current_version()].files),
     );
     report.warnings =
         unknown.into_iter().chain(proposed.warnings().iter().map(ToString::to_string)).collect();
@@ -260,13 +273,17 @@ async fn replay(
         versions: &versions,
         current,
         proposed: &proposed,
-        databases: installation::databases(&mut admin).await?,
+        databases: installation::fetch_databases(&mut admin).await?,
         unrecorded: UnrecordedInputs::new(&all),
         results: HashMap::new(),
     };
     for (done, group) in traffic.groups.iter().enumerate() {
         if done % 5_000 == 4_999 {
-            note(&format!("replayed {} of {} distinct cases", done + 1, traffic.groups.len()));
+            print_note(&format!(
+                "replayed {} of {} distinct cases",
+                done + 1,
+                traffic.groups.len()
+            ));
         }
         report.add(group, replayer.replay(&traffic, group));
     }

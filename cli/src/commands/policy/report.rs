@@ -10,7 +10,7 @@ use writ_policy::Policies;
 
 use super::traffic::StatementGroup;
 use crate::args::PlanFormat;
-use crate::output::{OutputFormat, grid, printable, say};
+use crate::output::{OutputFormat, escape_unprintable, render_grid, say};
 
 /// The most rows in a table, so that the report fits a pull request. JSON has all of them.
 const ROWS_MAX: usize = 50;
@@ -27,7 +27,7 @@ struct StatementTally {
 
 impl StatementTally {
     fn add(&mut self, group: &StatementGroup) {
-        let (count, text) = (group.number("statements"), group.text("example"));
+        let (count, text) = (group.column_number("statements"), group.column_text("example"));
         self.count += count;
         if self.examples.iter().all(|(_, known)| known != text) {
             self.examples.push((count, text.to_owned()));
@@ -36,18 +36,18 @@ impl StatementTally {
         }
     }
 
-    fn texts(&self) -> Vec<&str> {
+    fn example_texts(&self) -> Vec<&str> {
         self.examples.iter().map(|(_, text)| text.as_str()).collect()
     }
 
-    fn example(&self) -> String {
-        shortened(self.texts().first().unwrap_or(&""))
+    fn first_example(&self) -> String {
+        truncate_sql(self.example_texts().first().unwrap_or(&""))
     }
 }
 
 /// Returns the start of a statement, on one line.
-pub(super) fn shortened(sql: &str) -> String {
-    let line = printable(&sql.split_whitespace().collect::<Vec<_>>().join(" "));
+pub(super) fn truncate_sql(sql: &str) -> String {
+    let line = escape_unprintable(&sql.split_whitespace().collect::<Vec<_>>().join(" "));
     match line.char_indices().nth(EXAMPLE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line,
@@ -58,7 +58,7 @@ pub(super) fn shortened(sql: &str) -> String {
 pub(super) struct PlanReport {
     period: DurationMs,
     /// The digest of the policy in force.
-    replaces: String,
+    active_digest: String,
     /// The ids of the added, changed and removed rules.
     rules: BTreeMap<&'static str, Vec<String>>,
     statements: u64,
@@ -87,7 +87,16 @@ impl PlanReport {
             rules.entry(kind).or_default().push(id.to_string());
         }
         let (statements, changed, changes, skipped, warnings) = Default::default();
-        Self { period, replaces, rules, statements, changed, changes, skipped, warnings }
+        Self {
+            period,
+            active_digest: replaces,
+            rules,
+            statements,
+            changed,
+            changes,
+            skipped,
+            warnings,
+        }
     }
 
     pub(super) fn add(
@@ -95,7 +104,7 @@ impl PlanReport {
         group: &StatementGroup,
         result: Result<DecisionChanges, ReplayObstacle>,
     ) {
-        let count: u64 = group.number("statements");
+        let count: u64 = group.column_number("statements");
         self.statements += count;
         match result {
             Err(obstacle) => self.skipped.entry(obstacle).or_default().add(group),
@@ -103,7 +112,7 @@ impl PlanReport {
                 self.changed += if changes.is_empty() { 0 } else { count };
                 for (change, cause) in changes {
                     self.changes
-                        .entry((change, cause, group.text("actor_user").to_owned()))
+                        .entry((change, cause, group.column_text("actor_user").to_owned()))
                         .or_default()
                         .add(group);
                 }
@@ -111,22 +120,22 @@ impl PlanReport {
         }
     }
 
-    pub(super) fn replayed(&self) -> u64 {
+    pub(super) fn replayed_count(&self) -> u64 {
         self.statements - self.skipped.values().map(|it| it.count).sum::<u64>()
     }
 
-    pub(super) fn widens(&self) -> bool {
+    pub(super) fn widens_access(&self) -> bool {
         self.changes.keys().any(|(change, ..)| change.widens())
     }
 
-    fn verdict(&self) -> String {
+    fn summary_sentence(&self) -> String {
         let changed = counted(self.changed, "statement");
         match self.changed {
-            _ if self.replayed() == 0 => {
+            _ if self.replayed_count() == 0 => {
                 "No statement could be replayed, so the effect is unknown.".to_owned()
             }
             0 => "No replayed statement is decided differently.".to_owned(),
-            _ if self.widens() => {
+            _ if self.widens_access() => {
                 format!("This policy widens access. It decides {changed} differently.")
             }
             _ => format!(
@@ -137,35 +146,35 @@ impl PlanReport {
 
     pub(super) fn print(&self, output: OutputFormat, format: PlanFormat) {
         match output {
-            OutputFormat::Json => crate::output::document(&self.document()),
+            OutputFormat::Json => crate::output::print_json(&self.to_json()),
             OutputFormat::Table => say!(
                 "{}\n\nTo apply exactly this change, add `--replaces {}` to `writ policy apply`.",
-                self.paragraphs(format).join("\n\n"),
-                self.replaces
+                self.render_paragraphs(format).join("\n\n"),
+                self.active_digest
             ),
         }
     }
 
-    fn document(&self) -> Value {
+    fn to_json(&self) -> Value {
         let change = |((change, cause, principal), tally): (
             &(DecisionChange, String, String),
             &StatementTally,
         )| {
             json!({
                 "change": change.as_str(), "widens": change.widens(), "cause": cause, "principal": principal,
-                "statements": tally.count, "examples": tally.texts(),
+                "statements": tally.count, "examples": tally.example_texts(),
             })
         };
-        let skipped = |(why, tally): (&ReplayObstacle, &StatementTally)| json!({ "reason": why.as_str(), "statements": tally.count, "examples": tally.texts() });
+        let skipped = |(why, tally): (&ReplayObstacle, &StatementTally)| json!({ "reason": why.as_str(), "statements": tally.count, "examples": tally.example_texts() });
         json!({
-            "statements": self.statements, "replayed": self.replayed(), "changed": self.changed, "widens": self.widens(),
-            "replaces": self.replaces, "rules": self.rules, "warnings": self.warnings,
+            "statements": self.statements, "replayed": self.replayed_count(), "changed": self.changed, "widens": self.widens_access(),
+            "replaces": self.active_digest, "rules": self.rules, "warnings": self.warnings,
             "changes": self.changes.iter().map(change).collect::<Vec<_>>(),
             "not_replayed": self.skipped.iter().map(skipped).collect::<Vec<_>>(),
         })
     }
 
-    pub(super) fn paragraphs(&self, format: PlanFormat) -> Vec<String> {
+    pub(super) fn render_paragraphs(&self, format: PlanFormat) -> Vec<String> {
         let is_markdown = format == PlanFormat::Markdown;
         // Clients choose SQL and names, and must not be able to add links or markup to a pull request.
         let code = |text: &str| match is_markdown {
@@ -176,11 +185,11 @@ impl PlanReport {
             false => text.to_owned(),
         };
         let mut all = vec![if is_markdown {
-            format!("### Policy plan\n\n**{}**", self.verdict())
+            format!("### Policy plan\n\n**{}**", self.summary_sentence())
         } else {
-            self.verdict()
+            self.summary_sentence()
         }];
-        let (replayed, period) = (grouped(self.replayed()), self.period.describe());
+        let (replayed, period) = (grouped(self.replayed_count()), self.period.describe());
         let mut facts = vec![format!(
             "Replayed {replayed} of {} from the last {period}. The plan says nothing about statements that nobody sent.",
             counted(self.statements, "statement")
@@ -197,7 +206,7 @@ impl PlanReport {
                 "Not replayed: {}, because {}. Example: {}",
                 counted(tally.count, "statement"),
                 why.as_str(),
-                code(&tally.example())
+                code(&tally.first_example())
             )
         }));
         all.push(if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") });
@@ -207,7 +216,7 @@ impl PlanReport {
                 code(cause),
                 code(principal),
                 grouped(tally.count),
-                code(&tally.example()),
+                code(&tally.first_example()),
             ]
         });
         let rows: Vec<Vec<String>> = rows.collect();
@@ -224,7 +233,7 @@ impl PlanReport {
                     rows.iter().map(|row| format!("\n| {} |", row.join(" | "))).collect();
                 all.push(format!("| Change | Rule or column | Principal | Statements | Example |\n|---|---|---|---:|---|{lines}"));
             }
-            PlanFormat::Text => all.push(grid(
+            PlanFormat::Text => all.push(render_grid(
                 &["CHANGE", "RULE OR COLUMN", "PRINCIPAL", "STATEMENTS", "EXAMPLE"],
                 rows,
             )),

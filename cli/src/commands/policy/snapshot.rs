@@ -13,8 +13,8 @@ use super::files;
 use super::installation::{self, PrincipalMap, full_name};
 use crate::args::SnapshotArgs;
 use crate::client::{self, AdminClient};
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{now_micros, rows};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
 
 const ENDING: &str = ".snapshot.json";
@@ -34,17 +34,17 @@ pub(super) struct SchemaSnapshot {
 
 impl SchemaSnapshot {
     /// Reads the current state from the control plane and an edge.
-    pub(super) async fn take(
+    pub(super) async fn capture(
         settings: &ClientSettings,
         admin: &mut AdminClient,
         database: DatabaseProfile,
     ) -> Result<Self> {
-        let (principals, groups) = installation::identities(admin).await?;
+        let (principals, groups) = installation::fetch_identities(admin).await?;
         Ok(Self {
             format: FORMAT,
             taken_at: Timestamp(now_micros()),
-            classifications: installation::classifications(admin, &database).await?,
-            catalog: installation::catalog(settings, &database).await?,
+            classifications: installation::fetch_classifications(admin, &database).await?,
+            catalog: installation::fetch_catalog(settings, &database).await?,
             principals: principals.into_values().collect(),
             database,
             groups,
@@ -56,7 +56,7 @@ impl SchemaSnapshot {
     }
 
     /// Removes what is personal or short-lived, because the file goes into version control.
-    fn for_storage(mut self) -> Self {
+    fn strip_for_storage(mut self) -> Self {
         for principal in &mut self.principals {
             (principal.display_name, principal.token_generation, principal.temporary) =
                 Default::default();
@@ -69,41 +69,49 @@ impl SchemaSnapshot {
     fn to_json(&self) -> Result<String> {
         // A quote inside a string is escaped, so this pattern occurs only between objects.
         Ok(serde_json::to_string(self)
-            .map_err(installation::unread)?
+            .map_err(installation::decode_error)?
             .replace("},{\"", "},\n{\"")
             .replace("},\n{\"number\"", "},{\"number\"")
             + "\n")
     }
 
     /// Returns the names of the parts that differ. Statistics and the order of objects are ignored.
-    fn differences(&self, other: &Self) -> Vec<&'static str> {
-        fn set<T: std::fmt::Debug>(items: impl IntoIterator<Item = T>) -> BTreeSet<String> {
+    fn differing_parts(&self, other: &Self) -> Vec<&'static str> {
+        fn debug_string_set<T: std::fmt::Debug>(
+            items: impl IntoIterator<Item = T>,
+        ) -> BTreeSet<String> {
             items.into_iter().map(|it| format!("{it:?}")).collect()
         }
         let parts = |it: &Self| {
             let code = &it.catalog.implicit_code;
             [
-                ("database settings", set([&it.database])),
-                ("groups", set(&it.groups)),
-                ("principals", set(&it.principals)),
-                ("tags", set(it.classifications.iter().map(|it| (&it.column, &it.tag)))),
+                ("database settings", debug_string_set([&it.database])),
+                ("groups", debug_string_set(&it.groups)),
+                ("principals", debug_string_set(&it.principals)),
+                (
+                    "tags",
+                    debug_string_set(it.classifications.iter().map(|it| (&it.column, &it.tag))),
+                ),
                 (
                     "tables",
-                    set(it
-                        .catalog
-                        .relations
-                        .iter()
-                        .map(|it| Relation { row_estimate: 0.0, ..it.clone() })),
+                    debug_string_set(
+                        it.catalog
+                            .relations
+                            .iter()
+                            .map(|it| Relation { row_estimate: 0.0, ..it.clone() }),
+                    ),
                 ),
                 (
                     "constraints",
-                    set(code.keys.iter().map(|it| writ_model::implicit_code::RelationConstraint {
-                        along: 0,
-                        ..it.clone()
+                    debug_string_set(code.keys.iter().map(|it| {
+                        writ_model::implicit_code::RelationConstraint { along: 0, ..it.clone() }
                     })),
                 ),
-                ("functions", &set(&it.catalog.functions) | &set(&code.functions)),
-                ("triggers", set(&code.hooks)),
+                (
+                    "functions",
+                    &debug_string_set(&it.catalog.functions) | &debug_string_set(&code.functions),
+                ),
+                ("triggers", debug_string_set(&code.hooks)),
             ]
         };
         parts(self)
@@ -117,10 +125,10 @@ impl SchemaSnapshot {
 
 fn load(path: &Path) -> Result<SchemaSnapshot> {
     let invalid = |why: &dyn std::fmt::Display| {
-        file(path, format!("{why}; delete it, and run `writ policy snapshot` again"))
+        file_error(path, format!("{why}; delete it, and run `writ policy snapshot` again"))
     };
     let snapshot: SchemaSnapshot =
-        serde_json::from_str(&files::text(path)?).map_err(|error| invalid(&error))?;
+        serde_json::from_str(&files::read_text(path)?).map_err(|error| invalid(&error))?;
     if snapshot.format == FORMAT {
         Ok(snapshot)
     } else {
@@ -129,23 +137,25 @@ fn load(path: &Path) -> Result<SchemaSnapshot> {
 }
 
 /// Loads the snapshots in those of `paths` that are directories.
-pub(super) fn beside(paths: &[PathBuf]) -> Result<Vec<SchemaSnapshot>> {
-    let found =
-        paths.iter().filter(|path| path.is_dir()).map(|path| files::ending_with(path, &[ENDING]));
+pub(super) fn load_from_directories(paths: &[PathBuf]) -> Result<Vec<SchemaSnapshot>> {
+    let found = paths
+        .iter()
+        .filter(|path| path.is_dir())
+        .map(|path| files::files_with_suffix(path, &[ENDING]));
     found.collect::<Result<Vec<_>>>()?.concat().iter().map(|path| load(path)).collect()
 }
 
 /// Returns the position of the snapshot that `NAME` or `ENVIRONMENT/NAME` refers to.
-pub(super) fn find(snapshots: &[SchemaSnapshot], reference: &str) -> Result<usize> {
+pub(super) fn find_index(snapshots: &[SchemaSnapshot], reference: &str) -> Result<usize> {
     let is_meant = |it: &SchemaSnapshot| {
         it.database.name.as_str() == reference || full_name(&it.database) == reference
     };
     match snapshots.iter().enumerate().filter(|(_, it)| is_meant(it)).collect::<Vec<_>>()[..] {
         [(position, _)] => Ok(position),
-        [] => Err(Failure::no(format!(
+        [] => Err(Failure::other(format!(
             "there is no snapshot of {reference}; make one with `writ policy snapshot DIR {reference}`"
         ))),
-        _ => Err(Failure::no(format!(
+        _ => Err(Failure::other(format!(
             "several environments have {reference}; write ENVIRONMENT/{reference}"
         ))),
     }
@@ -160,35 +170,40 @@ pub(super) async fn run(
     if !dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", dir.display())));
     }
-    let (saved, mut admin) = (beside(std::slice::from_ref(dir))?, client::connect(settings).await?);
+    let (saved, mut admin) =
+        (load_from_directories(std::slice::from_ref(dir))?, client::connect(settings).await?);
     let names: Vec<String> = match (databases.is_empty(), saved.is_empty()) {
         (false, _) => databases.clone(),
         (true, false) => saved.iter().map(|it| full_name(&it.database)).collect(),
-        (true, true) => installation::databases(&mut admin).await?.iter().map(full_name).collect(),
+        (true, true) => {
+            installation::fetch_databases(&mut admin).await?.iter().map(full_name).collect()
+        }
     };
     if names.is_empty() {
-        return Err(Failure::no("there are no databases; add one with `writ databases add`"));
+        return Err(Failure::other("there are no databases; add one with `writ databases add`"));
     }
     let mut results = Vec::new();
     for name in names {
-        let database = installation::database(&mut admin, &name).await?;
+        let database = installation::fetch_database(&mut admin, &name).await?;
         let (name, path) = (
             full_name(&database),
             dir.join(format!("{}.{}{ENDING}", database.name, database.environment)),
         );
-        let fresh = SchemaSnapshot::take(settings, &mut admin, database).await?.for_storage();
-        let differences = find(&saved, &name).map(|position| saved[position].differences(&fresh));
+        let fresh =
+            SchemaSnapshot::capture(settings, &mut admin, database).await?.strip_for_storage();
+        let differences =
+            find_index(&saved, &name).map(|position| saved[position].differing_parts(&fresh));
         let status = match differences {
             _ if !check => std::fs::write(&path, fresh.to_json()?)
                 .map(|()| "saved".to_owned())
-                .map_err(|it| file(&path, it))?,
+                .map_err(|it| file_error(&path, it))?,
             Err(_) => "missing".to_owned(),
             Ok(parts) if parts.is_empty() => "up to date".to_owned(),
             Ok(parts) => format!("out of date: {}", parts.join(", ")),
         };
         results.push(json!({ "database": name, "file": path, "status": status }));
     }
-    rows(
+    print_rows(
         settings.format,
         &[("DATABASE", "database"), ("FILE", "file"), ("STATUS", "status")],
         &results,

@@ -11,12 +11,12 @@ use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
 use writ_policy::entity_id;
 
 use super::files;
-use super::report::shortened;
+use super::report::truncate_sql;
 use super::traffic::{RecordedTraffic, StatementGroup};
 use crate::args::SuggestArgs;
 use crate::client;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{note, sentence};
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{print_note, print_result};
 use crate::settings::ClientSettings;
 
 /// The statements that one rule is about.
@@ -41,8 +41,8 @@ enum SuggestedPermission {
 
 impl SuggestedRule {
     fn add(&mut self, group: &StatementGroup, facts: &StatementFacts) {
-        self.count += group.number::<u64>("statements");
-        self.examples.insert(shortened(group.text("example")));
+        self.count += group.column_number::<u64>("statements");
+        self.examples.insert(truncate_sql(group.column_text("example")));
         let mut add = |attribute, values: Vec<&str>| {
             self.values.entry(attribute).or_default().extend(values.into_iter().map(str::to_owned))
         };
@@ -68,7 +68,11 @@ impl SuggestedRule {
     }
 
     /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
-    fn text(&self, service: &PrincipalId, (environment, database, permission): &RuleKey) -> String {
+    fn to_cedar(
+        &self,
+        service: &PrincipalId,
+        (environment, database, permission): &RuleKey,
+    ) -> String {
         let mut conditions = vec![format!("context.environment == {environment:?}")];
         let (name, annotation, action, resource) = match permission {
             SuggestedPermission::Call(function) => {
@@ -126,18 +130,25 @@ fn short_digest(text: &str) -> String {
 }
 
 /// Returns the statements that observe mode let through, with their facts.
-fn observed(traffic: &RecordedTraffic) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
+fn observed_statements(
+    traffic: &RecordedTraffic,
+) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
     let groups = traffic.groups.iter().filter(|it| {
-        it.list("rules").any(|rule| [OBSERVED_HOLD, OBSERVED_REFUSAL].contains(&rule))
+        it.column_list("rules").any(|rule| [OBSERVED_HOLD, OBSERVED_REFUSAL].contains(&rule))
     });
     groups.filter_map(|group| Some((group, &traffic.facts(group)?.0)))
 }
 
-fn rules(traffic: &RecordedTraffic, holds: &BTreeSet<String>) -> BTreeMap<RuleKey, SuggestedRule> {
+fn suggest_rules(
+    traffic: &RecordedTraffic,
+    holds: &BTreeSet<String>,
+) -> BTreeMap<RuleKey, SuggestedRule> {
     let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
-    for (group, facts) in observed(traffic) {
-        let (environment, database) = (group.text("environment"), group.text("database"));
-        let held_by: Vec<&str> = group.list("rules").filter(|rule| holds.contains(*rule)).collect();
+    for (group, facts) in observed_statements(traffic) {
+        let (environment, database) =
+            (group.column_text("environment"), group.column_text("database"));
+        let held_by: Vec<&str> =
+            group.column_list("rules").filter(|rule| holds.contains(*rule)).collect();
         let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
         let exemption = (!held_by.is_empty())
             .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
@@ -145,7 +156,7 @@ fn rules(traffic: &RecordedTraffic, holds: &BTreeSet<String>) -> BTreeMap<RuleKe
             .opaque
             .iter()
             .filter_map(user_function)
-            .filter(|_| group.list("rules").any(|it| it == OBSERVED_REFUSAL));
+            .filter(|_| group.column_list("rules").any(|it| it == OBSERVED_REFUSAL));
         let calls = calls
             .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));
         for permission in calls.chain(exemption) {
@@ -155,13 +166,13 @@ fn rules(traffic: &RecordedTraffic, holds: &BTreeSet<String>) -> BTreeMap<RuleKe
         }
     }
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
-    for group in traffic.groups.iter().filter(|it| it.text("decision") != "deny") {
+    for group in traffic.groups.iter().filter(|it| it.column_text("decision") != "deny") {
         let creates = |facts: &StatementFacts| {
             facts.kinds.contains(&StatementKind::Create) && facts.defined.kinds.contains("schema")
         };
         if traffic.facts(group).is_some_and(|(facts, _)| creates(facts)) {
             let here = all.iter_mut().filter(|(key, _)| {
-                key.0 == group.text("environment") && key.1 == group.text("database")
+                key.0 == group.column_text("environment") && key.1 == group.column_text("database")
             });
             here.for_each(|(_, rule)| rule.cover_new_schemas());
         }
@@ -176,10 +187,10 @@ fn write_templates(
     directory: &Path,
 ) -> Result<u64> {
     let mut templates = BTreeMap::new();
-    for (group, facts) in
-        observed(traffic).filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
+    for (group, facts) in observed_statements(traffic)
+        .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
     {
-        let mut texts = vec![group.text("example"), group.text("other_example")];
+        let mut texts = vec![group.column_text("example"), group.column_text("other_example")];
         let Some(key) = writ_sql::template_key(texts[0]).filter(|_| !texts[0].contains('…'))
         else {
             continue;
@@ -190,7 +201,8 @@ fn write_templates(
         else {
             continue;
         };
-        let database = format!("{}/{}", group.text("environment"), group.text("database"));
+        let database =
+            format!("{}/{}", group.column_text("environment"), group.column_text("database"));
         let name =
             format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
         let (database, sql, parameters) = (json!(database), json!(sql), json!(parameters));
@@ -204,10 +216,10 @@ fn write_templates(
             ),
         );
     }
-    std::fs::create_dir_all(directory).map_err(|error| file(directory, error))?;
+    std::fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     for (name, text) in &templates {
         let path = directory.join(format!("{name}.yaml"));
-        std::fs::write(&path, text).map_err(|error| file(&path, error))?;
+        std::fs::write(&path, text).map_err(|error| file_error(&path, error))?;
     }
     Ok(templates.len() as u64)
 }
@@ -218,7 +230,8 @@ pub(super) async fn run(
     arguments: &SuggestArgs,
 ) -> Result<CommandOutcome> {
     let SuggestArgs { service, since, templates, lake } = arguments;
-    let in_force = files::compile(&files::in_force(&mut client::connect(settings).await?).await?)?;
+    let in_force =
+        files::compile(&files::fetch_active(&mut client::connect(settings).await?).await?)?;
     let holds = in_force
         .list()
         .into_iter()
@@ -228,20 +241,22 @@ pub(super) async fn run(
         .collect();
     let traffic =
         RecordedTraffic::load((settings, lake), DurationMs(*since), Some(service), &[]).await?;
-    let rules: Vec<String> =
-        rules(&traffic, &holds).iter().map(|(key, rule)| rule.text(service, key)).collect();
+    let rules: Vec<String> = suggest_rules(&traffic, &holds)
+        .iter()
+        .map(|(key, rule)| rule.to_cedar(service, key))
+        .collect();
     if rules.is_empty() {
         let (count, period) = (
-            traffic.groups.iter().map(|it| it.number::<u64>("statements")).sum(),
+            traffic.groups.iter().map(|it| it.column_number::<u64>("statements")).sum(),
             DurationMs(*since).describe(),
         );
-        return Err(Failure::no(format!(
+        return Err(Failure::other(format!(
             "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
             counted(count, "statement")
         )));
     }
     if let Some(directory) = templates {
-        note(&format!(
+        print_note(&format!(
             "wrote {} to {}",
             counted(write_templates(&traffic, service, directory)?, "template"),
             directory.display()
@@ -251,6 +266,6 @@ pub(super) async fn run(
         "// Rules for the statements that {service} ran in observe mode. Review each one.\n\n{}",
         rules.join("\n\n")
     );
-    sentence(settings.format, &text, &json!({ "rules": rules }));
+    print_result(settings.format, &text, &json!({ "rules": rules }));
     Ok(CommandOutcome::Done)
 }

@@ -37,17 +37,17 @@ pub(super) struct StatementGroup(SimpleQueryRow);
 
 impl StatementGroup {
     /// Returns a column's value, or an empty string if it is NULL or was not selected.
-    pub(super) fn text(&self, column: &str) -> &str {
+    pub(super) fn column_text(&self, column: &str) -> &str {
         self.0.try_get(column).ok().flatten().unwrap_or_default()
     }
 
-    pub(super) fn number<T: std::str::FromStr + Default>(&self, column: &str) -> T {
-        self.text(column).parse().unwrap_or_default()
+    pub(super) fn column_number<T: std::str::FromStr + Default>(&self, column: &str) -> T {
+        self.column_text(column).parse().unwrap_or_default()
     }
 
     /// Returns the items of a column that holds a comma-separated list.
-    pub(super) fn list(&self, column: &str) -> impl Iterator<Item = &str> {
-        self.text(column).split(',').map(str::trim).filter(|it| !it.is_empty())
+    pub(super) fn column_list(&self, column: &str) -> impl Iterator<Item = &str> {
+        self.column_text(column).split(',').map(str::trim).filter(|it| !it.is_empty())
     }
 }
 
@@ -58,13 +58,13 @@ pub(super) struct RecordedTraffic {
 }
 
 /// Returns the start of a period of `length` that ends now.
-pub(super) fn start_of(length: DurationMs) -> Timestamp {
+pub(super) fn period_start(length: DurationMs) -> Timestamp {
     let micros = i64::try_from(length.0.saturating_mul(1_000)).unwrap_or(i64::MAX);
     Timestamp(now_micros().saturating_sub(micros).max(0))
 }
 
-fn since(column: &str, length: DurationMs) -> String {
-    format!("{column} >= to_timestamp(0) + interval '{} microseconds'", start_of(length).0)
+fn period_filter_sql(column: &str, length: DurationMs) -> String {
+    format!("{column} >= to_timestamp(0) + interval '{} microseconds'", period_start(length).0)
 }
 
 impl RecordedTraffic {
@@ -77,9 +77,9 @@ impl RecordedTraffic {
     ) -> Result<Self> {
         let client = audit::connect(settings, lake).await;
         let client = client
-            .map_err(|error| Failure::no(format!("could not read the audit lake: {error}")))?;
-        if let Some(scope) = audit::scope(&client).await {
-            return Err(Failure::no(format!(
+            .map_err(|error| Failure::other(format!("could not read the audit lake: {error}")))?;
+        if let Some(scope) = audit::readable_scope(&client).await {
+            return Err(Failure::other(format!(
                 "you can read only the records {scope}; ask a member of admins or auditors"
             )));
         }
@@ -91,20 +91,22 @@ impl RecordedTraffic {
         let query = format!(
             "SELECT {}, {AGGREGATES} FROM statements WHERE {} AND effect <> 'dry_run' AND rules NOT LIKE 'deployment.%'{of_actor} GROUP BY {}",
             keys.join(", "),
-            since("time", period),
+            period_filter_sql("time", period),
             positions.join(", "),
         );
         let groups: Vec<StatementGroup> =
             lake.query_rows(&query).await?.into_iter().map(StatementGroup).collect();
-        let wanted: BTreeSet<&str> = groups.iter().map(|it| it.text("facts")).collect();
+        let wanted: BTreeSet<&str> = groups.iter().map(|it| it.column_text("facts")).collect();
         let query = format!(
             "SELECT facts, content FROM facts WHERE {}",
-            since("last_at", DurationMs(period.0.saturating_add(FACTS_AGE_MAX.0)))
+            period_filter_sql("last_at", DurationMs(period.0.saturating_add(FACTS_AGE_MAX.0)))
         );
         let mut facts = HashMap::new();
         lake.for_each_row(&query, |row| {
             let key = row.get(0).filter(|key| wanted.contains(key));
-            facts.extend(key.and_then(|key| Some((key.to_owned(), parse(row.get(1)?)?))));
+            facts.extend(
+                key.and_then(|key| Some((key.to_owned(), parse_recorded_facts(row.get(1)?)?))),
+            );
             Ok::<_, Failure>(())
         })
         .await?;
@@ -116,11 +118,11 @@ impl RecordedTraffic {
         &self,
         group: &StatementGroup,
     ) -> Option<&(StatementFacts, Vec<ColumnSensitivity>)> {
-        self.facts.get(group.text("facts"))
+        self.facts.get(group.column_text("facts"))
     }
 }
 
-fn parse(content: &str) -> Option<(StatementFacts, Vec<ColumnSensitivity>)> {
+fn parse_recorded_facts(content: &str) -> Option<(StatementFacts, Vec<ColumnSensitivity>)> {
     let recorded: RecordedFacts = serde_json::from_str(content).ok()?;
     let sensitive = recorded
         .sensitive()

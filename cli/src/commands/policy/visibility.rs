@@ -16,7 +16,7 @@ use writ_policy::{ColumnSensitivity, Policies, RequestContext};
 use super::{files, installation};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{now_micros, rows};
+use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
 
 const AS_IT_IS: &str = "as it is";
@@ -26,7 +26,7 @@ const NULL: &str = "NULL";
 /// The arguments of `writ policy sees`.
 pub(crate) struct VisibilityQuery {
     /// The principal whose access is evaluated.
-    pub(crate) who: PrincipalId,
+    pub(crate) principal: PrincipalId,
     /// The database's name.
     pub(crate) database: String,
     /// A single column, as `schema.table.column`. `None` selects all sensitive or restricted
@@ -43,20 +43,22 @@ pub(crate) async fn run(
     asked: VisibilityQuery,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let VisibilityQuery { who, database, column, policies } = asked;
-    let database = installation::database(&mut admin, &database).await?;
-    let known = installation::classifications(&mut admin, &database).await?;
-    let policies = files::compile(&files::given_or_in_force(&mut admin, &policies).await?)?;
-    let actor = resolve_actor(&installation::identities(&mut admin).await?.0, &who);
-    let actor = actor.map_err(|error| Failure::no(error.to_string()))?.at(Timestamp(now_micros()));
-    let seen = VisibilityEvaluator { policies, actor, database: database.into() }.all(&known)?;
+    let VisibilityQuery { principal: who, database, column, policies } = asked;
+    let database = installation::fetch_database(&mut admin, &database).await?;
+    let known = installation::fetch_classifications(&mut admin, &database).await?;
+    let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;
+    let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &who);
+    let actor =
+        actor.map_err(|error| Failure::other(error.to_string()))?.at(Timestamp(now_micros()));
+    let seen =
+        VisibilityEvaluator { policies, actor, database: database.into() }.column_rows(&known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(AS_IT_IS),
     };
     let seen: Vec<Value> = seen.into_iter().filter(wanted).collect();
     let columns = [("COLUMN", "column"), ("HOLDS", "holds"), ("SEES", "sees"), ("WHY", "why")];
-    rows(settings.format, &columns, &seen, "no such columns yet");
+    print_rows(settings.format, &columns, &seen, "no such columns yet");
     let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(AS_IT_IS));
     Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
 }
@@ -71,7 +73,7 @@ struct VisibilityEvaluator {
 impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
-    fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
+    fn column_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
         let delegated = sample_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
         let context = RequestContext { delegated, ..RequestContext::at(Timestamp(now_micros())) };
         let session =
@@ -82,18 +84,18 @@ impl VisibilityEvaluator {
                     } else {
                         ""
                     };
-                    Failure::no(format!(
+                    Failure::other(format!(
                         "{} may not connect to {}: {reason}",
                         self.actor.principal.id, self.database.entry.name
                     ))
                 })?;
         let tagged = |columns: &[ColumnClassification]| {
-            columns.iter().filter_map(sensitivity).collect::<Vec<_>>()
+            columns.iter().filter_map(column_sensitivity).collect::<Vec<_>>()
         };
         let masks =
-            session.masks_on(&tagged(known)).map_err(|denial| Failure::no(denial.reason))?;
+            session.masks_on(&tagged(known)).map_err(|denial| Failure::other(denial.reason))?;
         let read = |columns: &[ColumnClassification]| {
-            session.decide_facts(&reading(columns), &tagged(columns))
+            session.decide_facts(&select_facts(columns), &tagged(columns))
         };
         let mut rows = Vec::new();
         for table in known.chunk_by(|a, b| {
@@ -102,19 +104,23 @@ impl VisibilityEvaluator {
             // Most tables can be read as a whole, which saves a decision for each column.
             let whole = Some(read(table)).filter(|it| it.verdict == Verdict::Allow);
             rows.extend(table.iter().map(|it| {
-                row(it, &whole.clone().unwrap_or_else(|| read(std::slice::from_ref(it))), &masks)
+                visibility_row(
+                    it,
+                    &whole.clone().unwrap_or_else(|| read(std::slice::from_ref(it))),
+                    &masks,
+                )
             }));
         }
         Ok(rows)
     }
 }
 
-fn sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity> {
+fn column_sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity> {
     Some(ColumnSensitivity { column: found.column.clone(), tag: found.tag.clone()? })
 }
 
 /// Returns the facts of a plain SELECT of columns of one table.
-fn reading(columns: &[ColumnClassification]) -> StatementFacts {
+fn select_facts(columns: &[ColumnClassification]) -> StatementFacts {
     let (schema, name) = columns
         .first()
         .map(|it| (it.column.schema.clone(), it.column.relation.clone()))
@@ -123,7 +129,7 @@ fn reading(columns: &[ColumnClassification]) -> StatementFacts {
     StatementFacts::select(RelationUse { oid: 0, schema, name, columns, through_view: false })
 }
 
-fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {
+fn visibility_row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {
     let column = &found.column;
     let mask = masks
         .relation(&column.schema, &column.relation)
@@ -132,7 +138,7 @@ fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Va
         (Verdict::Deny(denial), _) => ("nothing", denial.reason.clone()),
         (Verdict::Hold(terms), _) => ("what is approved", terms.reason.clone()),
         (Verdict::Allow, Some(mask)) => {
-            (shown(mask), caveat(shown(mask)).unwrap_or_default().to_owned())
+            (describe_mask(mask), mask_caveat(describe_mask(mask)).unwrap_or_default().to_owned())
         }
         (Verdict::Allow, None) => (AS_IT_IS, String::new()),
     };
@@ -144,14 +150,14 @@ fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Va
     })
 }
 
-/// Returns the exception to a description from [`shown`]. Only an edge knows which login a session gets.
-pub(super) fn caveat(shown: &str) -> Option<&'static str> {
+/// Returns the exception to a description from [`describe_mask`]. Only an edge knows which login a session gets.
+pub(super) fn mask_caveat(shown: &str) -> Option<&'static str> {
     (![REDACTED, NULL].contains(&shown))
         .then_some("a constant under the restricted role or the writer role")
 }
 
 /// Describes what a mask shows.
-pub(super) fn shown(mask: &ColumnMask) -> &'static str {
+pub(super) fn describe_mask(mask: &ColumnMask) -> &'static str {
     match mask.kind {
         MaskKind::Redact => REDACTED,
         MaskKind::Null => NULL,
@@ -187,7 +193,7 @@ mod tests {
         }
     }
 
-    fn seen(group: &str, rules: &str) -> Result<Vec<String>> {
+    fn visibility_for(group: &str, rules: &str) -> Result<Vec<String>> {
         let id: PrincipalId = "user:dana".parse().expect("an id");
         let principal = Principal {
             id,
@@ -224,11 +230,11 @@ mod tests {
             column("salaries", "amount", Some("pii.salary")),
         ];
         let text = |row: Value| format!("{} {}", row["column"], row["sees"]).replace('"', "");
-        Ok(reader.all(&known)?.into_iter().map(text).collect())
+        Ok(reader.column_rows(&known)?.into_iter().map(text).collect())
     }
 
     #[test]
-    fn it_is_what_the_rules_say() {
+    fn column_visibility_follows_unmask_and_forbid_rules() {
         let rules = r#"
             @id("see-email") permit (principal, action == Action::"Unmasked", resource)
             when { resource.tag == "pii.email" };
@@ -238,15 +244,16 @@ mod tests {
         let of_dana =
             ["customers.email as it is", "customers.tier as it is", "salaries.amount nothing"];
         let of_dana = of_dana.map(|seen| format!("public.{seen}"));
-        assert_eq!(seen("developers", rules), Ok(of_dana.into()));
-        let masked = seen("developers", "").expect("she may connect");
+        assert_eq!(visibility_for("developers", rules), Ok(of_dana.into()));
+        let masked = visibility_for("developers", "").expect("she may connect");
         assert_eq!(masked[0], "public.customers.email a mask", "control: without the rules");
         assert_eq!(masked[2], "public.salaries.amount a mask");
         assert_eq!(
-            seen("admins", rules).expect("may connect")[2],
+            visibility_for("admins", rules).expect("may connect")[2],
             "public.salaries.amount as it is"
         );
-        let refused = seen("nobody", rules).expect_err("nothing lets them in").to_string();
+        let refused =
+            visibility_for("nobody", rules).expect_err("nothing lets them in").to_string();
         assert!(refused.starts_with("user:dana may not connect to shop: "), "{refused}");
     }
 }

@@ -15,9 +15,9 @@ use writ_node::atomic_file::{self, FileAccess};
 
 use super::audit::{self, BEFORE_ALL, LakeCursor, LakePosition, ReconnectBackoff};
 use crate::args::StreamArgs;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::note;
-use crate::planes::asked_to_end;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_note;
+use crate::planes::wait_for_stop_signal;
 use crate::settings::ClientSettings;
 
 /// Maximum size of one batch of events, in bytes. A batch that the receiver rejects as too large
@@ -26,13 +26,13 @@ const SENT_BYTES_MAX: usize = 256 * 1024;
 
 /// Reads the position of the last delivered statement from the cursor file. Returns `None` if the
 /// file does not exist.
-fn read_place(path: &Path) -> Result<Option<LakePosition>> {
+fn read_cursor(path: &Path) -> Result<Option<LakePosition>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(|error| file(path, error))?,
+        text => text.map_err(|error| file_error(path, error))?,
     };
     let wrong = |_| {
-        file(
+        file_error(
             path,
             "invalid cursor file; it must begin with the `lake_index` of the last statement sent",
         )
@@ -41,57 +41,58 @@ fn read_place(path: &Path) -> Result<Option<LakePosition>> {
     let index = numbers.next().unwrap_or_default().parse().map_err(wrong)?;
     Ok(Some(LakePosition {
         index,
-        by_us: numbers.next().map(str::parse).transpose().map_err(wrong)?,
+        ingested_by_us: numbers.next().map(str::parse).transpose().map_err(wrong)?,
     }))
 }
 
 /// Writes the cursor file atomically.
-fn keep_place(path: &Path, place: LakePosition) -> Result<()> {
-    let numbers = std::iter::once(place.index).chain(place.by_us);
+fn save_cursor(path: &Path, place: LakePosition) -> Result<()> {
+    let numbers = std::iter::once(place.index).chain(place.ingested_by_us);
     let text: String = numbers.map(|number| format!("{number}\n")).collect();
-    atomic_file::write(path, text.as_bytes(), FileAccess::Private)
-        .map_err(|error| file(path, format!("could not write the cursor file: {}", error.kind())))
+    atomic_file::write(path, text.as_bytes(), FileAccess::Private).map_err(|error| {
+        file_error(path, format!("could not write the cursor file: {}", error.kind()))
+    })
 }
 
 /// Streams until SIGINT or SIGTERM. Errors at startup end the command; later failures are retried
 /// indefinitely.
 pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Result<CommandOutcome> {
-    let receiver = SiemReceiver::of(stream)?;
-    let client = audit::connect_and_tell(settings, &stream.lake).await?;
-    let newest = audit::newest(&client).await?;
-    let mut place = match read_place(&stream.cursor)? {
-        Some(LakePosition { index: kept, by_us: None })
+    let receiver = SiemReceiver::from_args(stream)?;
+    let client = audit::connect_and_note_scope(settings, &stream.lake).await?;
+    let newest = audit::newest_lake_index(&client).await?;
+    let mut place = match read_cursor(&stream.cursor)? {
+        Some(LakePosition { index: kept, ingested_by_us: None })
             if newest.is_some_and(|newest| kept > newest) =>
         {
             let why = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
-            return Err(file(&stream.cursor, format!("record {kept} does not exist: {why}")));
+            return Err(file_error(&stream.cursor, format!("record {kept} does not exist: {why}")));
         }
         Some(kept) => kept,
         None => LakePosition {
             index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL),
-            by_us: None,
+            ingested_by_us: None,
         },
     };
-    keep_place(&stream.cursor, place)?;
+    save_cursor(&stream.cursor, place)?;
     drop(client);
-    note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
+    print_note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
     let send = async {
         let mut pauses = ReconnectBackoff::default();
         loop {
             let before = place.index;
-            let Err(error) = follow(settings, stream, &receiver, &mut place).await;
+            let Err(error) = stream_statements(settings, stream, &receiver, &mut place).await;
             pauses.wait(&error, place.index != before).await;
         }
     };
     tokio::select! {
-        asked = asked_to_end() => asked.map(|()| CommandOutcome::Done),
+        asked = wait_for_stop_signal() => asked.map(|()| CommandOutcome::Done),
         never = send => never,
     }
 }
 
 /// Returns the query for the columns that events are built from. It avoids the view's `event`
 /// column, which the lake would compute for all remaining rows before returning the first.
-fn rows() -> String {
+fn event_columns_query() -> String {
     let cut = ocsf::cut_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
     format!(
         "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS {TIME}, \
@@ -101,35 +102,39 @@ fn rows() -> String {
 }
 
 /// Sends the statements after `place`, and advances `place` after each delivered batch.
-async fn follow(
+async fn stream_statements(
     settings: &ClientSettings,
     stream: &StreamArgs,
     receiver: &SiemReceiver,
     place: &mut LakePosition,
 ) -> Result<std::convert::Infallible> {
-    let client = audit::connect_and_tell(settings, &stream.lake).await?;
-    let (mut cursor, mut has_sent) = (LakeCursor::new(rows(), *place, &client).await?, false);
+    let client = audit::connect_and_note_scope(settings, &stream.lake).await?;
+    let (mut cursor, mut has_sent) =
+        (LakeCursor::new(event_columns_query(), *place, &client).await?, false);
     *place = cursor.last;
-    keep_place(&stream.cursor, *place)?;
+    save_cursor(&stream.cursor, *place)?;
     loop {
         let event = |row: &Value| ocsf::event(|column| row[column].as_str());
-        let events: Vec<_> = cursor.next(&client).await?.iter().map(event).collect();
+        let events: Vec<_> = cursor.next_rows(&client).await?.iter().map(event).collect();
         let mut rest = events.as_slice();
-        while let (some @ [.., last], later) = rest.split_at(at_once(rest)) {
-            receiver.send(some).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;
+        while let (some @ [.., last], later) = rest.split_at(next_batch_len(rest)) {
+            receiver
+                .send(some)
+                .await
+                .map_err(|why| Failure::other(format!("{receiver}: {why}")))?;
             if !std::mem::replace(&mut has_sent, true) {
-                note(&format!("{receiver} is accepting events"));
+                print_note(&format!("{receiver} is accepting events"));
             }
             let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
             *place = LakePosition { index, ..cursor.last };
-            keep_place(&stream.cursor, *place)?;
+            save_cursor(&stream.cursor, *place)?;
             rest = later;
         }
     }
 }
 
 /// Returns the number of events in the next batch, which is at least one unless `events` is empty.
-fn at_once(events: &[Value]) -> usize {
+fn next_batch_len(events: &[Value]) -> usize {
     let mut bytes = 0;
     let fits = |event: &&Value| {
         bytes += event.to_string().len();

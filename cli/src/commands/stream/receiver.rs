@@ -19,7 +19,7 @@ use url::{Position, Url};
 use writ_node::http_client::{self, ProxyUse};
 
 use crate::args::StreamArgs;
-use crate::failure::{Failure, Result, chain, file};
+use crate::failure::{Failure, Result, chain, file_error};
 
 const SYSLOG: &str = "syslog+tls";
 const SYSLOG_PORT: u16 = 6_514;
@@ -46,28 +46,30 @@ impl fmt::Display for SiemReceiver {
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all = CertificateDer::pem_file_iter(path).map_err(|error| file(path, error))?;
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let all = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, error))?;
     let all: Vec<_> = all.flatten().collect();
-    if all.is_empty() { Err(file(path, "no PEM certificate found")) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(path, "no PEM certificate found")) } else { Ok(all) }
 }
 
-fn tls(stream: &StreamArgs) -> Result<ClientConfig> {
+fn tls_config(stream: &StreamArgs) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match &stream.receiver_ca {
-        Some(file) => certificates(file)?,
+        Some(file) => read_certificates(file)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
     let builder = ClientConfig::builder().with_root_certificates(roots);
     let Some(own) = &stream.client_certificate else { return Ok(builder.with_no_client_auth()) };
-    let key =
-        PrivateKeyDer::from_pem_file(own).map_err(|_| file(own, "no PEM private key found"))?;
-    builder.with_client_auth_cert(certificates(own)?, key).map_err(|error| file(own, error))
+    let key = PrivateKeyDer::from_pem_file(own)
+        .map_err(|_| file_error(own, "no PEM private key found"))?;
+    builder
+        .with_client_auth_cert(read_certificates(own)?, key)
+        .map_err(|error| file_error(own, error))
 }
 
-fn authorization(path: &Path) -> Result<HeaderValue> {
-    let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
-    let wrong = |_| file(path, "expected a single line, such as `Bearer TOKEN`");
+fn read_auth_header(path: &Path) -> Result<HeaderValue> {
+    let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+    let wrong = |_| file_error(path, "expected a single line, such as `Bearer TOKEN`");
     let mut value = HeaderValue::from_str(text.trim()).map_err(wrong)?;
     value.set_sensitive(true);
     Ok(value)
@@ -75,7 +77,7 @@ fn authorization(path: &Path) -> Result<HeaderValue> {
 
 /// Formats an event as a length-prefixed syslog message. Serialized JSON contains no line breaks or
 /// control characters.
-fn framed(event: &Value) -> String {
+fn syslog_frame(event: &Value) -> String {
     let nanos = i128::from(event["time"].as_i64().unwrap_or_default()) * 1_000_000;
     let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
     let at = at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_else(|| "-".to_owned());
@@ -84,7 +86,7 @@ fn framed(event: &Value) -> String {
 }
 
 impl SiemReceiver {
-    pub(super) fn of(stream: &StreamArgs) -> Result<Self> {
+    pub(super) fn from_args(stream: &StreamArgs) -> Result<Self> {
         let wrong = || {
             Failure::usage(format!(
                 "--to must be {SYSLOG}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
@@ -100,17 +102,21 @@ impl SiemReceiver {
                 "syslog does not support --authorization-file; use --client-certificate",
             ));
         }
-        let tls = tls(stream)?;
+        let tls = tls_config(stream)?;
         let http =
-            http_client::builder(url.as_str(), None, ProxyUse::ForHttps).map_err(Failure::no)?;
+            http_client::builder(url.as_str(), None, ProxyUse::ForHttps).map_err(Failure::other)?;
         // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
         let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
         Ok(Self {
             name: ServerName::try_from(host).map_err(|_| wrong())?,
             url,
             tls: Arc::new(tls).into(),
-            http: http.map_err(|error| Failure::no(http_client::describe(error)))?,
-            authorization: stream.authorization_file.as_deref().map(authorization).transpose()?,
+            http: http.map_err(|error| Failure::other(http_client::describe(error)))?,
+            authorization: stream
+                .authorization_file
+                .as_deref()
+                .map(read_auth_header)
+                .transpose()?,
         })
     }
 
@@ -118,8 +124,8 @@ impl SiemReceiver {
     pub(super) async fn send(&self, events: &[Value]) -> std::result::Result<(), String> {
         let send = async {
             match self.url.scheme() {
-                SYSLOG => self.syslog(events).await,
-                _ => self.post(events).await,
+                SYSLOG => self.send_syslog(events).await,
+                _ => self.send_http(events).await,
             }
         };
         let sent = tokio::time::timeout(TAKES_WITHIN, send).await;
@@ -132,7 +138,7 @@ impl SiemReceiver {
         })
     }
 
-    async fn post(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
+    async fn send_http(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
         let request = self.http.post(self.url.clone()).header(CONTENT_TYPE, "application/x-ndjson");
         let request =
@@ -145,11 +151,13 @@ impl SiemReceiver {
 
     /// Sends events over syslog, which has no acknowledgements. A receiver that closes the connection
     /// after we do has read everything; one with unread data resets it.
-    async fn syslog(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
+    async fn send_syslog(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
         let port = self.url.port().unwrap_or(SYSLOG_PORT);
         let socket = TcpStream::connect((&*self.name.to_str(), port)).await?;
         let mut connection = self.tls.connect(self.name.clone(), socket).await?;
-        connection.write_all(events.iter().map(framed).collect::<String>().as_bytes()).await?;
+        connection
+            .write_all(events.iter().map(syslog_frame).collect::<String>().as_bytes())
+            .await?;
         connection.shutdown().await?;
         match connection.read(&mut [0]).await {
             Ok(0) => Ok(()),
