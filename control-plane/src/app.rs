@@ -20,7 +20,7 @@ use tonic::transport::Server;
 use writ_model::EventSeq;
 use writ_node::{Clock, metrics_port, private_directory};
 
-use crate::approval_expiry::expire;
+use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
 use crate::bootstrap::bootstrap;
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
@@ -64,7 +64,7 @@ pub use crate::ids::RandomSource;
 pub use crate::kubernetes::KubernetesApi;
 pub use crate::pki::key_files::KeysError;
 pub use crate::pki::tokens::TOKEN_VALID_MAX;
-pub use crate::ports::{ControlPlanePorts, compiles};
+pub use crate::ports::{ControlPlanePorts, check_policies_compile};
 pub use crate::start_error::StartError;
 
 /// Time that open streams are given to finish during shutdown.
@@ -146,14 +146,16 @@ pub async fn start(
     let admission = admission.map_err(StartError::Enrollment)?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let keys_dir = config.data_dir.join("keys");
-    let keys = Arc::new(ControlPlaneKeys::load_or_make(&keys_dir, (ports.clock)(), &ports.random)?);
+    let keys =
+        Arc::new(ControlPlaneKeys::load_or_generate(&keys_dir, (ports.clock)(), &ports.random)?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
-    let own = MemberIdentity::load_or_begin(&config.data_dir, &store, config.node_id, &ids)?;
-    let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
+    let own = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
+    let nodes =
+        PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity: own };
     let threads = RaftRuntime::new()?;
-    let log = raft::start(Arc::clone(&store), nodes.clone(), config.address(address));
+    let log = raft::start(Arc::clone(&store), nodes.clone(), config.advertised_address(address));
     let node = threads.run(log).await?;
-    let (raft, unchecked) = (node.raft.clone(), node.unchecked);
+    let (raft, unchecked) = (node.raft.clone(), node.last_unverified);
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
     let parts = AppComponents {
@@ -162,25 +164,25 @@ pub async fn start(
         config,
         keys,
         ids,
-        nodes,
+        connector: nodes,
         leader,
         store,
         clock: ports.clock,
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
-        recording: watch::Sender::new(ShippingStatus::default()),
+        shipping: watch::Sender::new(ShippingStatus::default()),
     };
     let admin_service = parts.serve(listener, http, admission)?;
     if let Some(console) = console {
         parts.serve_http(console, (ports.console)(parts.console_backend(admin_service, &ca_file)));
     }
-    parts.keep_going();
-    parts.publish(metrics);
-    parts.follow_rotations(ca_file.clone());
-    parts.check_log(unchecked);
+    parts.spawn_background_tasks();
+    parts.publish_metrics_and_ca(metrics);
+    parts.spawn_key_rotation_tasks(ca_file.clone());
+    parts.spawn_log_verification(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
     let AppComponents { store, stop, tasks, .. } = parts;
-    let (closed, _threads) = (store.closed(), threads);
+    let (closed, _threads) = (store.watch_closed(), threads);
     Ok(RunningControlPlane {
         address,
         ca_file,
@@ -199,13 +201,13 @@ struct AppComponents {
     fleet: Arc<FleetTracker>,
     keys: Arc<ControlPlaneKeys>,
     ids: IdGenerator,
-    nodes: PeerConnector,
+    connector: PeerConnector,
     leader: Arc<LeaderHandle>,
     store: Arc<RaftStore>,
     clock: Clock,
     stop: CancellationToken,
     tasks: TaskTracker,
-    recording: watch::Sender<ShippingStatus>,
+    shipping: watch::Sender<ShippingStatus>,
 }
 
 impl AppComponents {
@@ -228,7 +230,7 @@ impl AppComponents {
     fn console_backend(&self, admin_service: Routes, ca_file: &Path) -> ConsoleBackend {
         let url = self.config.console_url().unwrap_or_default();
         let (keys, own_url) = (Arc::clone(&self.keys), url.clone());
-        let proof = Arc::new(move || console::proof(&keys, &own_url));
+        let proof = Arc::new(move || console::make_proof(&keys, &own_url));
         ConsoleBackend { url, admin_service, proof, ca_file: ca_file.to_owned() }
     }
 
@@ -239,25 +241,31 @@ impl AppComponents {
         http: Option<HttpListener>,
         admission: NodeAdmission,
     ) -> Result<Routes, StartError> {
-        let tls = ListenerTls::new(self.nodes.clone(), self.config.host_names.clone())?;
+        let tls = ListenerTls::new(self.connector.clone(), self.config.host_names.clone())?;
         let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
-        let strangers = listener::strangers(unauthenticated);
-        let incoming =
-            listener::incoming(listener, tls, Arc::clone(&strangers), preface, self.stop.clone());
-        let edges = self.edges();
-        let (admin, cluster) = (self.admin(&edges), self.cluster(admission));
+        let strangers = listener::unauthenticated_tracker(unauthenticated);
+        let incoming = listener::accept_connections(
+            listener,
+            tls,
+            Arc::clone(&strangers),
+            preface,
+            self.stop.clone(),
+        );
+        let edges = self.build_edge_handler();
+        let (admin, cluster) =
+            (self.build_admin_handler(&edges), self.build_cluster_handler(admission));
         let relay = Arc::new(LeaderForwarder {
-            nodes: self.nodes.clone(),
+            connector: self.connector.clone(),
             raft: self.leader.raft().clone(),
-            standing: self.leader.standing(),
+            view: self.leader.cluster_view(),
             state: self.leader.watch(),
             ids: self.ids.clone(),
-            open: Mutex::default(),
-            caught_up: AtomicU64::default(),
+            channels: Mutex::default(),
+            caught_up_term: AtomicU64::default(),
             stop: self.stop.clone(),
         });
-        let process = self.ids.secret("process").into_bytes();
-        self.find_double(process.clone());
+        let process = self.ids.new_secret("process").into_bytes();
+        self.spawn_clone_detection(process.clone());
         let authenticator =
             Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
@@ -265,10 +273,15 @@ impl AppComponents {
             admin: admin.into(),
             cluster: cluster.into(),
             edges: edges.into(),
-            replication: self.replication(process).into(),
+            replication: self.build_replication_handler(process).into(),
         });
-        let services =
-            Routes::new(CallGuard { handlers, logins: Arc::default(), relay, strangers }).prepare();
+        let services = Routes::new(CallGuard {
+            handlers,
+            login_limit: Arc::default(),
+            forwarder: relay,
+            unauthenticated: strangers,
+        })
+        .prepare();
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
             let api =
@@ -290,8 +303,8 @@ impl AppComponents {
     }
 
     /// Builds the service for users, and starts the task that delivers notifications.
-    fn admin(&self, edges: &EdgeHandler) -> AdminHandler {
-        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
+    fn build_admin_handler(&self, edges: &EdgeHandler) -> AdminHandler {
+        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.connections));
         let notifier = Arc::new(Notifier {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -307,7 +320,7 @@ impl AppComponents {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
-            lines,
+            connections: lines,
             store: Arc::clone(&self.store),
             ids: self.ids.clone(),
             token_valid: self.config.token_valid,
@@ -317,9 +330,9 @@ impl AppComponents {
                 self.ids.clone(),
                 self.config.federated_token_valid.min(TOKEN_VALID_MAX),
             ),
-            visible: DatabaseVisibility::default(),
-            recording: self.recording.subscribe(),
-            readers: Arc::default(),
+            visibility: DatabaseVisibility::default(),
+            shipping: self.shipping.subscribe(),
+            stream_limiter: Arc::default(),
             links: crate::grpc::console_links::ConsoleLinks::new(self.config.console_url()),
             notifier,
             local: Arc::clone(&self.local),
@@ -328,17 +341,21 @@ impl AppComponents {
     }
 
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
-    fn edges(&self) -> EdgeHandler {
+    fn build_edge_handler(&self) -> EdgeHandler {
         let fleet = Arc::clone(&self.fleet);
         let lines = Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
-        self.spawn(revocations::tell(self.leader.watch(), Arc::clone(&fleet), Arc::clone(&lines)));
+        self.spawn(revocations::push_revocations(
+            self.leader.watch(),
+            Arc::clone(&fleet),
+            Arc::clone(&lines),
+        ));
         EdgeHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
-            lines,
+            connections: lines,
             publisher,
             store: Arc::clone(&self.store),
             data_dir: self.config.data_dir.as_path().into(),
@@ -352,58 +369,58 @@ impl AppComponents {
         }
     }
 
-    fn cluster(&self, admission: NodeAdmission) -> ClusterHandler {
+    fn build_cluster_handler(&self, admission: NodeAdmission) -> ClusterHandler {
         ClusterHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             ids: self.ids.clone(),
-            own: self.nodes.own.clone(),
+            identity: self.connector.identity.clone(),
             local: Arc::clone(&self.local),
             admission,
-            changing: tokio::sync::Mutex::default(),
+            membership_lock: tokio::sync::Mutex::default(),
             rotator: KeyRotator {
                 leader: Arc::clone(&self.leader),
-                nodes: self.nodes.clone(),
+                connector: self.connector.clone(),
                 fleet: Arc::clone(&self.fleet),
                 token_valid: self.config.token_valid.max(self.config.federated_token_valid),
             },
         }
     }
 
-    fn replication(&self, process: Vec<u8>) -> ReplicationHandler {
+    fn build_replication_handler(&self, process: Vec<u8>) -> ReplicationHandler {
         ReplicationHandler {
             raft: self.leader.raft().clone(),
             store: Arc::clone(&self.store),
-            own: self.nodes.own.clone(),
+            identity: self.connector.identity.clone(),
             state: self.leader.watch(),
-            contact: self.leader.contact().clone(),
+            peers: self.leader.peers().clone(),
             clock: self.clock.clone(),
             keys: Arc::clone(&self.keys),
-            process,
+            process_id: process,
             data_dir: self.config.data_dir.clone(),
         }
     }
 
     /// Stops this node if another process runs under its id. C3: two processes that vote as one
     /// node could acknowledge writes that are later lost.
-    fn find_double(&self, process: Vec<u8>) {
+    fn spawn_clone_detection(&self, process: Vec<u8>) {
         let (leader, nodes, stop) =
-            (Arc::clone(&self.leader), self.nodes.clone(), self.stop.clone());
+            (Arc::clone(&self.leader), self.connector.clone(), self.stop.clone());
         self.spawn(async move {
-            let address = clone_detection::find(&leader, &nodes, &process).await;
-            let id = nodes.own.id;
+            let address = clone_detection::wait_for_clone(&leader, &nodes, &process).await;
+            let id = nodes.identity.id;
             tracing::error!(%address, "another process is running as node {id}; stopping. If this machine runs a copy of that node's disk, join it as a new node");
             stop.cancel();
         });
     }
 
     /// Starts the tasks that serve the metrics, and that store the CA certificate in Kubernetes.
-    fn publish(&self, metrics: Option<TcpListener>) {
+    fn publish_metrics_and_ca(&self, metrics: Option<TcpListener>) {
         if let Some(listener) = metrics {
             let monitor = NodeMonitor {
                 leader: Arc::clone(&self.leader),
                 fleet: Arc::clone(&self.fleet),
-                recording: self.recording.subscribe(),
+                shipping: self.shipping.subscribe(),
                 local: Arc::clone(&self.local),
             };
             self.spawn(async move {
@@ -419,9 +436,10 @@ impl AppComponents {
     }
 
     /// Starts the tasks that apply the steps of key rotations.
-    fn follow_rotations(&self, ca_file: PathBuf) {
+    fn spawn_key_rotation_tasks(&self, ca_file: PathBuf) {
         self.spawn(rotation::retire_when_due(Arc::clone(&self.leader)));
-        let follow = rotation::follow(Arc::clone(&self.keys), self.leader.watch(), ca_file);
+        let follow =
+            rotation::follow_rotations(Arc::clone(&self.keys), self.leader.watch(), ca_file);
         let stop = self.stop.clone();
         self.spawn(async move {
             if let Err(error) = follow.await {
@@ -433,10 +451,10 @@ impl AppComponents {
 
     /// Verifies, in the background, the part of the event log that startup did not read. C1:
     /// tampering must not go unnoticed.
-    fn check_log(&self, end: EventSeq) {
+    fn spawn_log_verification(&self, end: EventSeq) {
         let (store, stop) = (Arc::clone(&self.store), self.stop.clone());
         self.spawn(async move {
-            if let Err(error) = raft::check(store, end).await {
+            if let Err(error) = raft::verify_hash_chain(store, end).await {
                 let _stops = stop.drop_guard();
                 tracing::error!(%error, "the event log is corrupt or was modified; stopping. Restore it from a backup");
             }
@@ -444,9 +462,9 @@ impl AppComponents {
     }
 
     /// Starts the background tasks: approval expiry, the Raft failure monitor and event shipping.
-    fn keep_going(&self) {
+    fn spawn_background_tasks(&self) {
         let leader = Arc::clone(&self.leader);
-        self.spawn(expire(leader));
+        self.spawn(expire_when_due(leader));
         let (raft, stop) = (self.leader.raft().clone(), self.stop.clone());
         self.spawn(async move {
             // C3: a node whose log cannot be written must not appear healthy. However this task
@@ -465,13 +483,13 @@ impl AppComponents {
         });
         let Some(lake) = self.config.lake_ingest.clone() else { return };
         let shipper = EventShipper {
-            nodes: self.nodes.clone(),
+            connector: self.connector.clone(),
             lake,
             store: Arc::clone(&self.store),
             leader: Arc::clone(&self.leader),
-            recording: self.recording.clone(),
-            stream: ShippingCursor::kept(&self.store),
-            foreign: BTreeMap::new(),
+            shipping: self.shipping.clone(),
+            cursor: ShippingCursor::load(&self.store),
+            foreign_streams: BTreeMap::new(),
         };
         self.spawn(shipper.run());
     }
@@ -482,13 +500,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standard_check_is_the_compilers() {
-        assert_eq!(compiles(&writ_policy::default_pack()), Ok(()));
+    fn policy_check_accepts_the_default_pack_and_names_an_invalid_file() {
+        assert_eq!(check_policies_compile(&writ_policy::default_pack()), Ok(()));
         let file = writ_model::config::PolicyFile {
             name: "mine.cedar".to_owned(),
             text: "permit (".to_owned(),
         };
-        let problem = compiles(&[file]).expect_err("does not parse");
+        let problem = check_policies_compile(&[file]).expect_err("does not parse");
         assert!(problem.contains("mine.cedar"), "{problem}");
     }
 }

@@ -11,13 +11,13 @@ use crate::leader::LeaderHandle;
 const EXPIRY_LOOK_MAX: Duration = Duration::from_secs(5);
 
 /// Expires approvals when they are due (C4).
-pub(crate) async fn expire(leader: Arc<LeaderHandle>) {
+pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
     let mut state = leader.watch();
     let mut looked_at = Arc::clone(&state.borrow());
     let mut next = looked_at.next_expiry();
     loop {
         // Only the leader does this.
-        leader.leads().await;
+        leader.wait_until_leader().await;
         let newest = Arc::clone(&state.borrow_and_update());
         // Most events are about something else, and there may be thousands of approvals.
         if !newest.approvals.is_same(&looked_at.approvals) {

@@ -46,7 +46,7 @@ pub(crate) async fn bootstrap(
     ids: &IdGenerator,
     leader: &LeaderHandle,
 ) -> Result<(PathBuf, PathBuf), StartError> {
-    let first = leader.state().last.0 == 0 && leader.standing().borrow().is_alone();
+    let first = leader.state().last.0 == 0 && leader.cluster_view().borrow().is_single_node();
     let (admin, provider) = first_administrator(config.first_login.as_ref().filter(|_| first))?;
     if first {
         let group = GROUP_ADMINS.parse()?;
@@ -60,7 +60,7 @@ pub(crate) async fn bootstrap(
             temporary: Vec::new(),
         };
         let command = Command::Bootstrap {
-            cluster: ids.fresh("writ", leader.now()),
+            cluster: ids.new_id("writ", leader.now()),
             admin: principal,
             token_key: keys.get().current.token.token_key(),
         };
@@ -71,12 +71,14 @@ pub(crate) async fn bootstrap(
     }
     // A node that has just joined has no log yet.
     let state = leader.state();
-    if state.last.0 > 0 && !keys.belong_to(&state) {
+    if state.last.0 > 0 && !keys.matches_log(&state) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
-    keys.follow(&state)?;
+    keys.apply_rotations(&state)?;
     // C8: with several nodes, `writ cluster finalize` stores it.
-    if state.last.0 > 0 && state.remembered.rule.is_none() && leader.standing().borrow().is_alone()
+    if state.last.0 > 0
+        && state.remembered.rule.is_none()
+        && leader.cluster_view().borrow().is_single_node()
     {
         leader.submit(ActorName::System, ClusterCommand::StoreAdministratorRule.into()).await?;
     }

@@ -80,7 +80,7 @@ impl Default for ConnectionTimeouts {
 impl ControlPlaneConfig {
     /// Returns the address at which other control plane nodes reach this node, given that it
     /// listens on `bound`.
-    pub(crate) fn address(&self, bound: SocketAddr) -> String {
+    pub(crate) fn advertised_address(&self, bound: SocketAddr) -> String {
         let host = self.host_names.first().map_or("localhost", String::as_str);
         format!("{host}:{}", bound.port())
     }

@@ -32,30 +32,30 @@ pub(crate) fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-pub(crate) fn id<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T, Status> {
+pub(crate) fn parse_id<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T, Status> {
     text.parse().map_err(|e| invalid(format!("{field}: {e}")))
 }
 
-pub(crate) fn ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
+pub(crate) fn parse_ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
     field: &str,
     texts: &[String],
 ) -> Result<C, Status> {
-    texts.iter().map(|text| id(field, text)).collect()
+    texts.iter().map(|text| parse_id(field, text)).collect()
 }
 
-pub(crate) fn some<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
+pub(crate) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
     value.ok_or_else(|| invalid(ConvertError::Missing(field)))
 }
 
-pub(crate) fn model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
+pub(crate) fn to_model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
     wire.try_into().map_err(invalid)
 }
 
-pub(crate) fn digest(bytes: &[u8]) -> Result<BindingDigest, Status> {
+pub(crate) fn parse_digest(bytes: &[u8]) -> Result<BindingDigest, Status> {
     bytes.try_into().map(BindingDigest).map_err(|_| invalid("binding_digest must be 32 bytes"))
 }
 
-pub(crate) fn node_kind(wire: i32) -> Result<NodeKind, Status> {
+pub(crate) fn parse_node_kind(wire: i32) -> Result<NodeKind, Status> {
     match v1::NodeKind::try_from(wire) {
         Ok(v1::NodeKind::Edge) => Ok(NodeKind::Edge),
         Ok(v1::NodeKind::Lake) => Ok(NodeKind::Lake),
@@ -70,15 +70,15 @@ pub(crate) fn wire_kind(kind: NodeKind) -> v1::NodeKind {
     }
 }
 
-pub(crate) fn environment(text: &str) -> Result<Option<EnvironmentName>, Status> {
-    if text.is_empty() { Ok(None) } else { id("environment", text).map(Some) }
+pub(crate) fn parse_environment(text: &str) -> Result<Option<EnvironmentName>, Status> {
+    if text.is_empty() { Ok(None) } else { parse_id("environment", text).map(Some) }
 }
 
 /// The id for a follow-up request, and the time of the voter's login at an identity provider.
 pub(crate) type VoteContext = (ApprovalId, Option<writ_model::Timestamp>);
 
 /// Returns the gRPC status for a refused or failed command.
-pub(crate) fn status(error: &SubmitError) -> Status {
+pub(crate) fn to_status(error: &SubmitError) -> Status {
     let text = error.to_string();
     match error {
         SubmitError::Refused(refusal) => match refusal.kind() {
@@ -96,13 +96,13 @@ pub(crate) fn status(error: &SubmitError) -> Status {
 
 /// Converts a protobuf command. `fresh` is the id for an approval that the command may create.
 /// `seal` encrypts password verifiers.
-pub(crate) fn command(
+pub(crate) fn parse_command(
     wire: v1::Command,
     vote_context: VoteContext,
     seal: SealPasswordFn<'_>,
 ) -> Result<Command, Status> {
     use v1::command::Command as Wire;
-    Ok(match some("command", wire.command)? {
+    Ok(match required("command", wire.command)? {
         wire @ (Wire::AddPrincipal(_)
         | Wire::SetGroups(_)
         | Wire::AddEnvironment(_)
@@ -113,85 +113,96 @@ pub(crate) fn command(
         | Wire::ApplyPolicies(_)
         | Wire::SetRuleOptions(_)
         | Wire::RevokeApproval(_)
-        | Wire::RemoveDatabase(_)) => declarative(wire)?,
+        | Wire::RemoveDatabase(_)) => parse_declarative(wire)?,
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
-            Command::Identity(IdentityCommand::EnablePrincipal { id: id("id", &text)? })
+            Command::Identity(IdentityCommand::EnablePrincipal { id: parse_id("id", &text)? })
         }
-        Wire::VoteApproval(wire) => vote(wire, vote_context)?,
-        Wire::ConfirmApproval(wire) => confirm(&wire, &vote_context)?,
+        Wire::VoteApproval(wire) => parse_vote(wire, vote_context)?,
+        Wire::ConfirmApproval(wire) => parse_confirm(&wire, &vote_context)?,
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
-            Command::Fleet(FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
+            Command::Fleet(FleetCommand::DrainEdge {
+                name: parse_id("id", &text)?,
+                deadline,
+                reason,
+            })
         }
         Wire::RevokeToken(v1::RevokeToken { id }) => {
             Command::Identity(IdentityCommand::RevokeToken { id })
         }
         Wire::RevokeAllTokens(v1::RevokeAllTokens { principal }) => {
-            Command::Identity(IdentityCommand::EndTokens { id: id("principal", &principal)? })
+            Command::Identity(IdentityCommand::EndTokens { id: parse_id("principal", &principal)? })
         }
-        Wire::ReviewAccess(wire) => review(wire)?,
+        Wire::ReviewAccess(wire) => parse_review(wire)?,
         Wire::ResumeEdge(v1::ResumeEdge { id: text }) => {
-            Command::Fleet(FleetCommand::ResumeEdge { name: id("id", &text)? })
+            Command::Fleet(FleetCommand::ResumeEdge { name: parse_id("id", &text)? })
         }
-        Wire::SetPassword(wire) => set_password(wire, seal)?,
+        Wire::SetPassword(wire) => parse_set_password(wire, seal)?,
         Wire::RemovePassword(v1::RemovePassword { id: text, number }) => {
-            Command::Identity(IdentityCommand::RemovePassword { id: id("id", &text)?, number })
+            Command::Identity(IdentityCommand::RemovePassword {
+                id: parse_id("id", &text)?,
+                number,
+            })
         }
         Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
-            Command::Fleet(FleetCommand::RemoveNode { name: id("id", &text)? })
+            Command::Fleet(FleetCommand::RemoveNode { name: parse_id("id", &text)? })
         }
     })
 }
 
 /// Converts one of the commands that `Apply` accepts.
-pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status> {
+pub(crate) fn parse_declarative(wire: v1::command::Command) -> Result<Command, Status> {
     use v1::command::Command as Wire;
     Ok(match wire {
         Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
             Command::Identity(IdentityCommand::AddPrincipal {
-                principal: model(some("principal", principal)?)?,
+                principal: to_model(required("principal", principal)?)?,
             })
         }
         Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
-            let groups: BTreeSet<GroupName> = ids("groups", &groups)?;
-            Command::Identity(IdentityCommand::SetGroups { id: id("id", &text)?, groups })
+            let groups: BTreeSet<GroupName> = parse_ids("groups", &groups)?;
+            Command::Identity(IdentityCommand::SetGroups { id: parse_id("id", &text)?, groups })
         }
-        Wire::AddEnvironment(wire) => set_environment(wire)?,
+        Wire::AddEnvironment(wire) => parse_set_environment(wire)?,
         Wire::AddDatabase(v1::AddDatabase { database }) => {
             Command::Databases(DatabaseCommand::SetDatabase {
-                database: model(some("database", database)?)?,
+                database: to_model(required("database", database)?)?,
             })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
-            Command::Databases(DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
+            Command::Databases(DatabaseCommand::RemoveDatabase { name: parse_id("name", &name)? })
         }
         Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
-            Command::Identity(IdentityCommand::DisablePrincipal { id: id("id", &text)? })
+            Command::Identity(IdentityCommand::DisablePrincipal { id: parse_id("id", &text)? })
         }
-        Wire::OverrideClassification(wire) => override_classification(wire)?,
-        Wire::ResetClassification(wire) => reset_classification(wire)?,
+        Wire::OverrideClassification(wire) => parse_tag_override(wire)?,
+        Wire::ResetClassification(wire) => parse_tag_reset(wire)?,
         Wire::SetRuleOptions(v1::RuleOptions { open_groups, step_up }) => {
-            let open_groups = open_groups.map(|it| ids("open_groups", &it.names)).transpose()?;
+            let open_groups =
+                open_groups.map(|it| parse_ids("open_groups", &it.names)).transpose()?;
             ClusterCommand::SetRuleOptions { open_groups, step_up }.into()
         }
-        Wire::ApplyPolicies(wire) => apply_policies(wire)?,
+        Wire::ApplyPolicies(wire) => parse_apply_policies(wire)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
-            Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
+            Command::Approvals(ApprovalCommand::RevokeApproval {
+                id: parse_id("id", &text)?,
+                reason,
+            })
         }
         _ => return Err(invalid("this command cannot be combined with others")),
     })
 }
 
 /// Returns the plan that comes with a new policy, or an empty text.
-pub(crate) fn plan(wire: &v1::Command) -> String {
+pub(crate) fn policy_plan(wire: &v1::Command) -> String {
     match &wire.command {
         Some(v1::command::Command::ApplyPolicies(wire)) => wire.plan.clone(),
         _ => String::new(),
     }
 }
 
-fn apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
-    let v1::PolicySet { files } = some("policies", wire.policies)?;
+fn parse_apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
+    let v1::PolicySet { files } = required("policies", wire.policies)?;
     let files = files.into_iter().map(Into::into).collect();
     Ok(Command::Policy(match wire.replaces {
         digest if digest.is_empty() => policy::PolicySetCommand::ApplyPolicies { files },
@@ -199,13 +210,13 @@ fn apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
     }))
 }
 
-fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
+fn parse_review(wire: v1::ReviewAccess) -> Result<Command, Status> {
     let account = |wire: v1::ReviewedAccount| {
         let v1::ReviewedAccount { id: text, groups, on_behalf_of, keep, note } = wire;
-        let behind = (!on_behalf_of.is_empty()).then(|| id("on_behalf_of", &on_behalf_of));
+        let behind = (!on_behalf_of.is_empty()).then(|| parse_id("on_behalf_of", &on_behalf_of));
         Ok(ReviewedAccount {
-            id: id("id", &text)?,
-            groups: ids("groups", &groups)?,
+            id: parse_id("id", &text)?,
+            groups: parse_ids("groups", &groups)?,
             on_behalf_of: behind.transpose()?,
             keep,
             note,
@@ -215,23 +226,23 @@ fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
     Ok(Command::Identity(IdentityCommand::Review { accounts }))
 }
 
-fn vote(
+fn parse_vote(
     wire: v1::VoteApproval,
     (follow_up, authenticated_at): VoteContext,
 ) -> Result<Command, Status> {
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
-    let (id, sessions) = (id("id", &text)?, (sessions > 0).then_some(sessions));
+    let (id, sessions) = (parse_id("id", &text)?, (sessions > 0).then_some(sessions));
     let vote = ApprovalCommand::Vote { id, approve, sessions, reason, follow_up, authenticated_at };
     Ok(Command::Approvals(vote))
 }
 
-fn confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Command, Status> {
-    let (id, authenticated_at) = (id("id", &wire.id)?, context.1);
+fn parse_confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Command, Status> {
+    let (id, authenticated_at) = (parse_id("id", &wire.id)?, context.1);
     Ok(Command::Approvals(ApprovalCommand::Confirm { id, authenticated_at }))
 }
 
-fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
-    let environment: Environment = model(some("environment", wire.environment)?)?;
+fn parse_set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
+    let environment: Environment = to_model(required("environment", wire.environment)?)?;
     if let Some(certificates) = &environment.logins.certificates {
         client_ca::check(&certificates.ca_pem)
             .map_err(|reason| invalid(format!("invalid client CA: {reason}")))?;
@@ -243,33 +254,33 @@ fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
 pub(crate) type SealPasswordFn<'a> =
     &'a dyn Fn(&PrincipalId, Salt, &PasswordKeys) -> Result<SealedKeys, Status>;
 
-fn set_password(wire: v1::SetPassword, seal: SealPasswordFn<'_>) -> Result<Command, Status> {
+fn parse_set_password(wire: v1::SetPassword, seal: SealPasswordFn<'_>) -> Result<Command, Status> {
     let v1::SetPassword { id: text, salt, keys, environments } = wire;
-    let environments = ids("environments", &environments)?;
-    let id = id("id", &text)?;
+    let environments = parse_ids("environments", &environments)?;
+    let id = parse_id("id", &text)?;
     let salt = Salt(passwords::salt("salt", &salt).map_err(invalid)?);
-    let keys = passwords::keys(some("keys", keys)?).map_err(invalid)?;
+    let keys = passwords::keys(required("keys", keys)?).map_err(invalid)?;
     let keys = seal(&id, salt, &keys)?;
     Ok(Command::Identity(IdentityCommand::SetPassword { id, salt, keys, environments }))
 }
 
-fn column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
+fn parse_column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
     if schema.is_empty() || relation.is_empty() || column.is_empty() {
         return Err(invalid("schema, relation and column must not be empty"));
     }
     Ok(ColumnRef { schema, relation, column })
 }
 
-fn reset_classification(wire: v1::ResetClassification) -> Result<Command, Status> {
+fn parse_tag_reset(wire: v1::ResetClassification) -> Result<Command, Status> {
     let v1::ResetClassification { database, schema, relation, column } = wire;
-    let column = column_ref(schema, relation, column)?;
+    let column = parse_column_ref(schema, relation, column)?;
     Ok(Command::Databases(DatabaseCommand::ResetClassification {
-        database: id("database", &database)?,
+        database: parse_id("database", &database)?,
         column,
     }))
 }
 
-fn override_classification(wire: v1::OverrideClassification) -> Result<Command, Status> {
+fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Status> {
     let v1::OverrideClassification {
         database,
         schema,
@@ -279,10 +290,10 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
         reason,
         allow_missing_column: ahead,
     } = wire;
-    let column = column_ref(schema, relation, column)?;
-    let tag = if tag.is_empty() { None } else { Some(id("tag", &tag)?) };
+    let column = parse_column_ref(schema, relation, column)?;
+    let tag = if tag.is_empty() { None } else { Some(parse_id("tag", &tag)?) };
     Ok(Command::Databases(DatabaseCommand::OverrideClassification {
-        database: id("database", &database)?,
+        database: parse_id("database", &database)?,
         column,
         tag,
         reason,
@@ -290,19 +301,20 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
     }))
 }
 
-pub(crate) fn report_classification(
-    wire: v1::ReportClassificationRequest,
-) -> Result<Command, Status> {
+pub(crate) fn parse_tag_report(wire: v1::ReportClassificationRequest) -> Result<Command, Status> {
     let v1::ReportClassificationRequest { classification } = wire;
-    let v1::DatabaseClassification { database, columns } = some("classification", classification)?;
-    let columns = columns.into_iter().map(model).collect::<Result<_, _>>()?;
+    let v1::DatabaseClassification { database, columns } =
+        required("classification", classification)?;
+    let columns = columns.into_iter().map(to_model).collect::<Result<_, _>>()?;
     Ok(Command::Databases(DatabaseCommand::ReportClassification {
-        database: id("database", &database)?,
+        database: parse_id("database", &database)?,
         columns,
     }))
 }
 
-pub(crate) fn texts<'a, T: ToString + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec<String> {
+pub(crate) fn to_strings<'a, T: ToString + 'a>(
+    values: impl IntoIterator<Item = &'a T>,
+) -> Vec<String> {
     values.into_iter().map(ToString::to_string).collect()
 }
 

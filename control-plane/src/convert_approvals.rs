@@ -11,7 +11,7 @@ use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
 use writ_proto::v1;
 
-use crate::convert::{digest, id, ids, invalid, model, texts};
+use crate::convert::{invalid, parse_digest, parse_id, parse_ids, to_model, to_strings};
 
 /// The largest integer that a float holds exactly; estimates beyond it are clamped.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -22,7 +22,10 @@ const LISTED_COLUMNS_MAX: usize = 20;
 
 /// Parses the digests of a pre-approval. Returns `None` for an ordinary request, whose statement is
 /// held until it is approved.
-fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<PreApproval>>, Status> {
+fn parse_pre_approval(
+    statements: &[u8],
+    footing: &[u8],
+) -> Result<Option<Box<PreApproval>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
         DigestList::from_bytes(bytes)
             .ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
@@ -36,58 +39,59 @@ fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<PreApproval>>, 
 
 // The value is between 0 and 2^53, so no bit is lost.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-fn rows(estimate: f64) -> u64 {
+fn round_row_estimate(estimate: f64) -> u64 {
     if estimate.is_nan() { 0 } else { estimate.round().clamp(0.0, EXACT_FLOAT_MAX) as u64 }
 }
 
-fn joint(bytes: &[u8]) -> Result<Option<JointDigest>, Status> {
+fn parse_joint_digest(bytes: &[u8]) -> Result<Option<JointDigest>, Status> {
     let digest = (!bytes.is_empty()).then(|| bytes.try_into().map(JointDigest));
     digest.transpose().map_err(|_| invalid("joint_digest must be 32 bytes"))
 }
 
-fn touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
+fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
     let v1::TouchedColumn { schema, relation, column, tag, written } = wire;
     TouchedColumn { schema, relation, column, tag, written }
 }
 
 /// Converts a request from an edge.
-pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
+pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
     let impact = wire.impact().map(Box::new);
-    let delegation =
-        (!wire.delegation.is_empty()).then(|| id("delegation", &wire.delegation)).transpose()?;
+    let delegation = (!wire.delegation.is_empty())
+        .then(|| parse_id("delegation", &wire.delegation))
+        .transpose()?;
     Ok(ApprovalRequest {
         idempotency_key: wire.idempotency_key,
-        principal: id("principal", &wire.principal)?,
-        on_behalf_of: ids("on_behalf_of", &wire.on_behalf_of)?,
-        session: id("session", &wire.session)?,
-        environment: id("environment", &wire.environment)?,
-        database: id("database", &wire.database)?,
+        principal: parse_id("principal", &wire.principal)?,
+        on_behalf_of: parse_ids("on_behalf_of", &wire.on_behalf_of)?,
+        session: parse_id("session", &wire.session)?,
+        environment: parse_id("environment", &wire.environment)?,
+        database: parse_id("database", &wire.database)?,
         database_owner: wire.database_owner,
         client_address: wire.client_address,
         application_name: wire.application_name,
         statement_text: wire.statement_text,
         bind_summary: wire.bind_summary,
         kinds: wire.kinds,
-        columns: wire.columns.into_iter().map(touched_column).collect(),
-        rows_estimate: wire.rows_estimate.map(rows),
-        approvers: ids("approvers", &wire.approvers)?,
+        columns: wire.columns.into_iter().map(parse_touched_column).collect(),
+        rows_estimate: wire.rows_estimate.map(round_row_estimate),
+        approvers: parse_ids("approvers", &wire.approvers)?,
         quorum: wire.quorum,
         expires: DurationMs(wire.timeout_ms),
         reason: wire.reason,
-        rules: ids("rules", &wire.rules)?,
+        rules: parse_ids("rules", &wire.rules)?,
         epoch: Epoch(wire.epoch),
-        binding_digest: digest(&wire.binding_digest)?,
-        joint_digest: joint(&wire.joint_digest)?,
-        ahead: ahead(&wire.statement_digests, &wire.dependency_digests)?,
+        binding_digest: parse_digest(&wire.binding_digest)?,
+        joint_digest: parse_joint_digest(&wire.joint_digest)?,
+        ahead: parse_pre_approval(&wire.statement_digests, &wire.dependency_digests)?,
         step_up: wire.step_up,
         table_rows: wire.table_rows,
         objects: wire.objects,
         confirm: wire.confirm,
         delegation: delegation.map(|id| RequestDelegation { id, purpose: wire.purpose }),
-        earlier_steps: wire.earlier_steps.into_iter().map(model).collect::<Result<_, _>>()?,
+        earlier_steps: wire.earlier_steps.into_iter().map(to_model).collect::<Result<_, _>>()?,
         impact,
-        template: wire.template.map(model).transpose()?.map(Box::new),
-        access: wire.access.map(model).transpose()?,
+        template: wire.template.map(to_model).transpose()?.map(Box::new),
+        access: wire.access.map(to_model).transpose()?,
         config: None,
         deployment: None,
     })
@@ -95,7 +99,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
 
 // Estimates are clamped to what a float holds exactly where they come in.
 #[allow(clippy::cast_precision_loss)]
-fn float(rows: u64) -> f64 {
+fn rows_to_f64(rows: u64) -> f64 {
     rows as f64
 }
 
@@ -110,7 +114,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
     v1::ApprovalRequest {
         idempotency_key: request.idempotency_key.clone(),
         principal: request.principal.to_string(),
-        on_behalf_of: texts(&request.on_behalf_of),
+        on_behalf_of: to_strings(&request.on_behalf_of),
         session: request.session.to_string(),
         environment: request.environment.to_string(),
         database: request.database.to_string(),
@@ -121,12 +125,12 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         bind_summary: request.bind_summary.clone(),
         kinds: request.kinds.clone(),
         columns: columns.collect(),
-        rows_estimate: request.rows_estimate.map(float),
-        approvers: texts(&request.approvers),
+        rows_estimate: request.rows_estimate.map(rows_to_f64),
+        approvers: to_strings(&request.approvers),
         quorum: request.quorum,
         timeout_ms: request.expires.0,
         reason: request.reason.clone(),
-        rules: texts(&request.rules),
+        rules: to_strings(&request.rules),
         epoch: request.epoch.0,
         binding_digest: request.binding_digest.0.to_vec(),
         joint_digest: request.joint_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
@@ -146,7 +150,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         impact_json: String::new(),
         template: request.template.as_deref().map(Into::into),
         access: request.access.as_ref().map(Into::into),
-        deployment_json: json(
+        deployment_json: json_or_empty(
             request
                 .deployment
                 .as_deref()
@@ -160,7 +164,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
 }
 
 /// Returns the approved changes and templates of one environment, as its edges receive them.
-pub(crate) fn wire_approved(
+pub(crate) fn wire_approved_changes(
     state: &ControlState,
     environment: &EnvironmentName,
 ) -> v1::ApprovedChanges {
@@ -201,11 +205,11 @@ fn wire_status(status: ApprovalStatus) -> v1::ApprovalStatus {
     }
 }
 
-fn json(value: Option<impl serde::Serialize>) -> String {
+fn json_or_empty(value: Option<impl serde::Serialize>) -> String {
     value.and_then(|it| serde_json::to_string(&it).ok()).unwrap_or_default()
 }
 
-fn count(sessions: usize) -> u32 {
+fn count_to_u32(sessions: usize) -> u32 {
     u32::try_from(sessions).unwrap_or(u32::MAX)
 }
 
@@ -222,7 +226,7 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
         }
     });
     let mut request = wire_request(&approval.request);
-    request.rows_estimate = approval.seats.rows_estimate().map(float);
+    request.rows_estimate = approval.seats.rows_estimate().map(rows_to_f64);
     v1::Approval {
         id: approval.id.to_string(),
         request: Some(request),
@@ -231,13 +235,15 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
         requested_at_micros: approval.requested_at.0,
         expires_at_micros: approval.expires_at.0,
         ended_reason: approval.ended_reason.clone(),
-        sessions_waiting: count(approval.seats.count(ApprovalStatus::Pending)),
-        sessions_joined: count(approval.seats.joined()),
-        sessions_executed: count(approval.seats.count(ApprovalStatus::Used)),
+        sessions_waiting: count_to_u32(approval.seats.count(ApprovalStatus::Pending)),
+        sessions_joined: count_to_u32(approval.seats.joined()),
+        sessions_executed: count_to_u32(approval.seats.count(ApprovalStatus::Used)),
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
         confirmed_at_micros: approval.confirmed_at.unwrap_or_default().0,
-        run_json: json(approval.run.as_deref().map(|it| DeploymentRun { report: None, ..*it })),
+        run_json: json_or_empty(
+            approval.run.as_deref().map(|it| DeploymentRun { report: None, ..*it }),
+        ),
         ..v1::Approval::default()
     }
 }
@@ -292,19 +298,19 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
     let config = approval.request.config.as_deref().map(|it| wire_config(approval, it));
     let request = wire.request.map(|it| v1::ApprovalRequest {
         config,
-        deployment_json: json(approval.request.deployment.as_ref()),
+        deployment_json: json_or_empty(approval.request.deployment.as_ref()),
         ..it.with_impact(approval.request.impact.as_deref())
     });
     v1::Approval {
         sessions: sessions.collect(),
         request,
-        run_json: json(approval.run.as_ref()),
+        run_json: json_or_empty(approval.run.as_ref()),
         ..wire
     }
 }
 
 /// Converts an approval from the viewpoint of one of its sessions.
-pub(crate) fn wire_seat(approval: &Approval, seat: &Waiter) -> v1::Approval {
+pub(crate) fn wire_waiter_view(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
         request: Some(
             wire_request(&seat.who.request(&approval.request))
@@ -312,13 +318,13 @@ pub(crate) fn wire_seat(approval: &Approval, seat: &Waiter) -> v1::Approval {
         ),
         status: wire_status(seat.status).into(),
         requested_at_micros: seat.asked_at.0,
-        ended_reason: in_other_words(seat.status, &seat.ended_reason).to_owned(),
+        ended_reason: strip_reason_prefix(seat.status, &seat.ended_reason).to_owned(),
         ..wire_approval(approval)
     }
 }
 
 /// Strips from `reason` the prefix that the edge adds itself: "denied by …", or "it was revoked".
-fn in_other_words(status: ApprovalStatus, reason: &str) -> &str {
+fn strip_reason_prefix(status: ApprovalStatus, reason: &str) -> &str {
     let rest = match status {
         ApprovalStatus::Denied => reason
             .strip_prefix("denied by ")
@@ -335,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_told_once_how_its_approval_ended() {
+    fn end_reason_omits_the_prefix_that_the_edge_adds() {
         let said = [
             (ApprovalStatus::Denied, "denied by user:ben: no: not today", "no: not today"),
             (
@@ -346,7 +352,7 @@ mod tests {
             (ApprovalStatus::Cancelled, "denied by nobody: x", "denied by nobody: x"),
         ];
         for (status, reason, words) in said {
-            assert_eq!(in_other_words(status, reason), words);
+            assert_eq!(strip_reason_prefix(status, reason), words);
         }
     }
 }

@@ -25,10 +25,10 @@ impl DeploymentLeases {
     /// Ends the deployments whose time, token or lease is over. Never returns.
     pub(crate) async fn end_overdue(self: Arc<Self>, leader: Arc<LeaderHandle>) {
         loop {
-            leader.leads().await;
+            leader.wait_until_leader().await;
             self.0.lock().clear();
-            while tokio::time::timeout(CHECK_EVERY, leader.leads_no_more()).await.is_err() {
-                for (id, reason) in self.overdue(&leader.state(), leader.log_time()) {
+            while tokio::time::timeout(CHECK_EVERY, leader.wait_until_not_leader()).await.is_err() {
+                for (id, reason) in self.overdue_deployments(&leader.state(), leader.log_time()) {
                     let command =
                         DeploymentCommand::End { run_key: None, reason: reason.to_owned() };
                     if let Err(error) = leader
@@ -50,7 +50,11 @@ impl DeploymentLeases {
         self.0.lock().insert(id, Instant::now());
     }
 
-    fn overdue(&self, state: &ControlState, now: Timestamp) -> Vec<(ApprovalId, &'static str)> {
+    fn overdue_deployments(
+        &self,
+        state: &ControlState,
+        now: Timestamp,
+    ) -> Vec<(ApprovalId, &'static str)> {
         let is_open = |it: &Approval| {
             it.is_deploying() || (it.request.deployment.is_some() && it.status.can_expire())
         };
@@ -58,7 +62,7 @@ impl DeploymentLeases {
         heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
         let mut reason = |approval: &Approval| match &approval.run {
             Some(run) if run.until <= now => Some("it reached its time limit"),
-            Some(_) if terms(state, approval, now).is_none() => {
+            Some(_) if active_terms(state, approval, now).is_none() => {
                 Some("its token or its requester's login was revoked")
             }
             _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed() > LEASE)
@@ -74,7 +78,7 @@ impl DeploymentLeases {
 }
 
 /// Returns the terms of a deployment whose token is valid.
-pub(crate) fn terms<'s>(
+pub(crate) fn active_terms<'s>(
     state: &'s ControlState,
     approval: &Approval,
     now: Timestamp,

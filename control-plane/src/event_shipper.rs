@@ -45,9 +45,9 @@ type LakeIngestClient = IngestServiceClient<Channel>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShippingStatus {
     /// The last event that the lake has recorded, or 0 if the lake has not replied since startup.
-    pub(crate) event: u64,
+    pub(crate) last_shipped: u64,
     /// The error that keeps newer events from being recorded. Empty if there is none.
-    pub(crate) trouble: String,
+    pub(crate) error: String,
 }
 
 /// The position in a lake stream: the stream's name, and its hash chain up to the last event read.
@@ -61,8 +61,8 @@ pub(crate) struct ShippingCursor {
 impl ShippingCursor {
     /// Loads the position saved by the previous process, so that already shipped events need not be
     /// read again.
-    pub(crate) fn kept(store: &RaftStore) -> Self {
-        let kept = store.shipped().ok().flatten();
+    pub(crate) fn load(store: &RaftStore) -> Self {
+        let kept = store.shipping_position().ok().flatten();
         let kept =
             kept.and_then(|bytes| serde_json::from_slice::<(String, u64, EventHash)>(&bytes).ok());
         let stream = kept.map(|(source, seq, chain)| Self {
@@ -72,10 +72,11 @@ impl ShippingCursor {
         stream.unwrap_or_default()
     }
 
-    fn keep(&self, store: &RaftStore) {
+    fn save(&self, store: &RaftStore) {
         let Self { source, chain: ChainState { seq, chain } } = self;
         let kept = serde_json::to_vec(&(source, seq, EventHash(chain.0)));
-        if let Err(error) = kept.map_err(io::Error::from).and_then(|kept| store.keep_shipped(&kept))
+        if let Err(error) =
+            kept.map_err(io::Error::from).and_then(|kept| store.save_shipping_position(&kept))
         {
             tracing::warn!(%error, "could not save the shipping position; the next start will read the shipped events again");
         }
@@ -84,17 +85,17 @@ impl ShippingCursor {
 
 /// The background task that ships events.
 pub(crate) struct EventShipper {
-    pub(crate) nodes: PeerConnector,
+    pub(crate) connector: PeerConnector,
     pub(crate) lake: String,
     pub(crate) store: Arc<RaftStore>,
     pub(crate) leader: Arc<LeaderHandle>,
-    pub(crate) recording: watch::Sender<ShippingStatus>,
-    pub(crate) stream: ShippingCursor,
+    pub(crate) shipping: watch::Sender<ShippingStatus>,
+    pub(crate) cursor: ShippingCursor,
     /// The lake streams under this control plane's names that belong to a different log.
-    pub(crate) foreign: BTreeMap<String, v1::ResumeReply>,
+    pub(crate) foreign_streams: BTreeMap<String, v1::ResumeReply>,
 }
 
-fn record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
+fn event_record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
     let event = ControlEvent {
         event_seq: envelope.seq.0,
         kind: envelope.event.kind(),
@@ -109,7 +110,7 @@ fn record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
 /// Returns the placeholder payload for an event that is too large for a record. No part needs JSON
 /// escaping and their order is fixed. An event must always produce the same record, or the lake's
 /// hash chain would break.
-fn left_out(envelope: &EventEnvelope) -> String {
+fn oversize_placeholder(envelope: &EventEnvelope) -> String {
     let payload = envelope.payload_json().as_bytes();
     let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::of(payload));
     let id = envelope.event.approval().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
@@ -121,23 +122,27 @@ fn left_out(envelope: &EventEnvelope) -> String {
 /// Returns the canonical bytes of an event's record. Earlier versions logged events that are too
 /// large for the lake. These are recorded without their content, so that later events can still be
 /// shipped.
-fn encoded(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
-    let whole = record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
+fn encode_record(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
+    let whole = event_record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
     if whole.len() <= RECORD_BYTES_MAX {
         return whole;
     }
-    record(source, envelope, left_out(envelope)).to_bytes()
+    event_record(source, envelope, oversize_placeholder(envelope)).to_bytes()
 }
 
-fn frame(chain: &mut ChainState, source: &str, envelope: &EventEnvelope) -> v1::FramedRecord {
-    let bytes = encoded(source, envelope);
+fn frame_record(
+    chain: &mut ChainState,
+    source: &str,
+    envelope: &EventEnvelope,
+) -> v1::FramedRecord {
+    let bytes = encode_record(source, envelope);
     let (seq, hash) = chain.append(&bytes);
     v1::FramedRecord { seq, record: bytes, chain: hash.0.to_vec() }
 }
 
 /// Returns the name of the stream for a control plane node's events. The names of further streams
 /// derive from it.
-pub(crate) fn own_name(node_id: u64) -> String {
+pub(crate) fn base_stream_name(node_id: u64) -> String {
     format!("control-plane:{node_id}")
 }
 
@@ -147,29 +152,29 @@ impl EventShipper {
         let mut backoff = RETRY;
         loop {
             // L1: only the leader ships, so each event is recorded once.
-            self.leader.leads().await;
-            let before = self.stream.chain.seq;
+            self.leader.wait_until_leader().await;
+            let before = self.cursor.chain.seq;
             let leader = Arc::clone(&self.leader);
             let shipped = tokio::select! {
-                shipped = self.connected() => shipped,
-                () = leader.leads_no_more() => Ok(()),
+                shipped = self.connect_and_ship() => shipped,
+                () = leader.wait_until_not_leader() => Ok(()),
             };
             if let Err(reason) = shipped {
                 tracing::warn!(%reason, lake = %self.lake, "could not ship events to the lake; will try again");
                 let trouble =
                     format!("could not ship events to the lake at {}: {reason}", self.lake);
-                self.recording.send_modify(|recording| recording.trouble = trouble);
+                self.shipping.send_modify(|recording| recording.error = trouble);
             }
             // Progress shows that the lake was reachable, so reset the backoff.
-            if self.stream.chain.seq > before {
+            if self.cursor.chain.seq > before {
                 backoff.reset();
             }
             backoff.wait().await;
         }
     }
 
-    async fn connected(&mut self) -> Result<(), String> {
-        let channel = self.nodes.lake(&self.lake)?;
+    async fn connect_and_ship(&mut self) -> Result<(), String> {
+        let channel = self.connector.lake_channel(&self.lake)?;
         let mut heads = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
         self.find_stream(&mut lake).await?;
@@ -182,7 +187,7 @@ impl EventShipper {
         tokio::pin!(ship);
         loop {
             let end = state.borrow_and_update().last;
-            let next = EventSeq(self.stream.chain.seq.saturating_add(1));
+            let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
             let events = self.store.events(next, BATCH_RECORDS_MAX);
             let mut events = events.map_err(|e| e.to_string())?;
             // Later events have not been applied yet.
@@ -197,8 +202,8 @@ impl EventShipper {
                 continue;
             }
             let last = events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
-            let ShippingCursor { source, mut chain } = self.stream.clone();
-            let records = events.iter().map(|e| frame(&mut chain, &source, e)).collect();
+            let ShippingCursor { source, mut chain } = self.cursor.clone();
+            let records = events.iter().map(|e| frame_record(&mut chain, &source, e)).collect();
             let batch = v1::ShipBatch { source, records };
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
             if acks.is_none() {
@@ -207,18 +212,21 @@ impl EventShipper {
                 acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
             }
             let Some(acks) = &mut acks else { continue };
-            while self.stream.chain.seq < chain.seq {
+            while self.cursor.chain.seq < chain.seq {
                 let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
                 let ack = ack.map_err(|_| "the lake does not acknowledge".to_owned())?;
                 let ack = ack.ok_or("the lake closed the stream")?;
                 let v1::ShipAck { seq } = ack.map_err(|e| e.message().to_owned())?;
                 if seq >= chain.seq {
-                    self.stream.chain = chain;
-                    self.recorded();
+                    self.cursor.chain = chain;
+                    self.save_progress();
                 }
             }
-            let head =
-                log_head::sign(&self.stream.source, last, &self.nodes.keys.get().current.config);
+            let head = log_head::sign(
+                &self.cursor.source,
+                last,
+                &self.connector.keys.get().current.config,
+            );
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
             match kept.map_err(|_| "the lake does not answer".to_owned())? {
                 // Older lakes do not support reading events back, and store no signed head.
@@ -230,10 +238,10 @@ impl EventShipper {
         }
     }
 
-    fn recorded(&self) {
-        self.stream.keep(&self.store);
-        let event = self.stream.chain.seq;
-        self.recording.send_replace(ShippingStatus { event, trouble: String::new() });
+    fn save_progress(&self) {
+        self.cursor.save(&self.store);
+        let event = self.cursor.chain.seq;
+        self.shipping.send_replace(ShippingStatus { last_shipped: event, error: String::new() });
     }
 
     /// Finds the lake stream that this log continues.
@@ -243,7 +251,7 @@ impl EventShipper {
     /// stream, and the divergence is recorded in the log (L1). A copy that ran temporarily is
     /// detected by the stream that it left behind.
     async fn find_stream(&mut self, lake: &mut LakeIngestClient) -> Result<(), String> {
-        let own = own_name(self.nodes.own.recorded_as);
+        let own = base_stream_name(self.connector.identity.recorded_as);
         let mut other = None;
         let mut found = false;
         for number in 1..=STREAMS_MAX {
@@ -259,7 +267,7 @@ impl EventShipper {
                 other = (reply.seq > 0).then_some((source, reply.seq)).or(other);
                 break;
             }
-            found = self.rewind(&source, &reply).map_err(|e| e.to_string())?;
+            found = self.seek_to_lake_position(&source, &reply).map_err(|e| e.to_string())?;
             if !found {
                 other = Some((source, reply.seq));
             }
@@ -278,24 +286,24 @@ impl EventShipper {
                 "the lake has {STREAMS_MAX} other logs under the name {own}; give this control plane another `node_id` or a new lake"
             ));
         }
-        self.recorded();
+        self.save_progress();
         Ok(())
     }
 
     /// Moves to the lake's position in `source`. Returns false if that stream belongs to a
     /// different log.
-    fn rewind(&mut self, source: &str, there: &v1::ResumeReply) -> io::Result<bool> {
+    fn seek_to_lake_position(&mut self, source: &str, there: &v1::ResumeReply) -> io::Result<bool> {
         // The local log cannot be replaced while the process runs, so an earlier mismatch still
         // holds.
-        if self.foreign.get(source) == Some(there) {
+        if self.foreign_streams.get(source) == Some(there) {
             return Ok(false);
         }
         let v1::ResumeReply { seq, chain, record_version: _ } = there;
-        if self.stream.source != source || *seq < self.stream.chain.seq {
-            self.stream =
+        if self.cursor.source != source || *seq < self.cursor.chain.seq {
+            self.cursor =
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
-        let own = &mut self.stream.chain;
+        let own = &mut self.cursor.chain;
         while own.seq < *seq {
             let next = EventSeq(own.seq.saturating_add(1));
             let missing = usize::try_from(seq - own.seq).unwrap_or(usize::MAX);
@@ -304,13 +312,13 @@ impl EventShipper {
                 break;
             }
             for envelope in &page {
-                frame(own, source, envelope);
+                frame_record(own, source, envelope);
             }
         }
         let is_ours = own.seq == *seq && (*seq == 0 || own.chain.0 == chain[..]);
         if !is_ours {
-            self.stream = ShippingCursor::default();
-            self.foreign.insert(source.to_owned(), there.clone());
+            self.cursor = ShippingCursor::default();
+            self.foreign_streams.insert(source.to_owned(), there.clone());
         }
         Ok(is_ours)
     }
@@ -323,7 +331,7 @@ mod tests {
     use super::*;
 
     /// An event as an earlier version stored it, with a text of `bytes` bytes.
-    fn stored(bytes: usize) -> EventEnvelope {
+    fn event_of_size(bytes: usize) -> EventEnvelope {
         let (reason, zeros) = ("x".repeat(bytes), "0".repeat(64));
         let event = format!(r#"{{"type":"approval_cancelled","id":"apr-1","reason":"{reason}"}}"#);
         let text = format!(
@@ -332,25 +340,25 @@ mod tests {
         EventEnvelope::read(&text).expect("an event")
     }
 
-    fn recorded(envelope: &EventEnvelope) -> ControlEvent {
+    fn shipped_event(envelope: &EventEnvelope) -> ControlEvent {
         let mut chain = ChainState::default();
-        let framed = frame(&mut chain, "control-plane:1", envelope);
+        let framed = frame_record(&mut chain, "control-plane:1", envelope);
         let record = Record::decode(&framed.record).expect("the lake takes it");
         let RecordBody::ControlEvent(event) = record.body else { panic!("{:?}", record.body) };
         event
     }
 
     #[test]
-    fn the_largest_event_is_recorded_whole() {
+    fn event_at_the_size_limit_is_shipped_with_its_full_payload() {
         // Its actor and kind are short, and everything else of the record is of a fixed size.
-        let envelope = stored(EVENT_BYTES_MAX - 400);
-        assert_eq!(recorded(&envelope).payload, envelope.payload_json());
+        let envelope = event_of_size(EVENT_BYTES_MAX - 400);
+        assert_eq!(shipped_event(&envelope).payload, envelope.payload_json());
     }
 
     #[test]
-    fn an_event_that_the_lake_has_no_room_for_holds_up_no_others() {
-        let envelope = stored(RECORD_BYTES_MAX + 1);
-        let said = recorded(&envelope).payload;
+    fn oversized_event_is_shipped_as_a_size_and_digest_placeholder() {
+        let envelope = event_of_size(RECORD_BYTES_MAX + 1);
+        let said = shipped_event(&envelope).payload;
         let said: serde_json::Value = serde_json::from_str(&said).expect("json");
         let payload = envelope.payload_json().as_bytes();
         assert_eq!(said["id"], "apr-1");

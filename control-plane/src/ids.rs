@@ -19,7 +19,7 @@ pub(crate) struct IdGenerator {
 impl IdGenerator {
     /// Returns `prefix-` followed by a ULID, which sorts by time and is unique without
     /// coordination.
-    pub(crate) fn fresh(&self, prefix: &str, now: Timestamp) -> String {
+    pub(crate) fn new_id(&self, prefix: &str, now: Timestamp) -> String {
         let mut bytes = [0; 16];
         (self.random)(&mut bytes);
         let millis = u64::try_from(now.0 / 1_000).unwrap_or(0);
@@ -28,7 +28,7 @@ impl IdGenerator {
     }
 
     /// Returns `prefix-` followed by 256 random bits in hex.
-    pub(crate) fn secret(&self, prefix: &str) -> String {
+    pub(crate) fn new_secret(&self, prefix: &str) -> String {
         let mut bytes = [0; 32];
         (self.random)(&mut bytes);
         format!("{prefix}-{}", hex::encode(bytes))
@@ -53,13 +53,13 @@ pub(crate) struct RequestDigest {
 
 impl RequestDigest {
     /// Finishes `hash`, which has been given the whole request.
-    pub(crate) fn of(hash: Sha256) -> Self {
+    pub(crate) fn from_hasher(hash: Sha256) -> Self {
         let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize().into());
         Self { key: hex::encode(hash.finalize()), secret_seed }
     }
 
     /// Ties the digest to the request's id if that stands for an idempotency key, which no other request may use.
-    pub(crate) fn under(mut self, request_id: &str) -> Self {
+    pub(crate) fn with_idempotency_key(mut self, request_id: &str) -> Self {
         if request_id.starts_with(IDEMPOTENCY_PREFIX) {
             self.key =
                 format!("{}{SCOPE_END}{}", hex::encode(Sha256::digest(request_id)), self.key);
@@ -75,14 +75,18 @@ pub(crate) struct RequestId(Arc<RequestIdState>);
 #[derive(Debug)]
 struct RequestIdState {
     request: RequestDigest,
-    asked: AtomicU32,
+    command_count: AtomicU32,
     has_written: AtomicBool,
 }
 
 impl RequestId {
     pub(crate) fn new(id: &RequestDigest) -> Self {
         let (request, asked) = (id.clone(), AtomicU32::new(0));
-        Self(Arc::new(RequestIdState { request, asked, has_written: AtomicBool::new(false) }))
+        Self(Arc::new(RequestIdState {
+            request,
+            command_count: asked,
+            has_written: AtomicBool::new(false),
+        }))
     }
 
     /// Returns the input of the secrets that the request generates.
@@ -90,7 +94,7 @@ impl RequestId {
         self.0.request.secret_seed.expose()
     }
 
-    pub(crate) fn note_written(&self) {
+    pub(crate) fn mark_written(&self) {
         self.0.has_written.store(true, Ordering::Relaxed);
     }
 
@@ -102,13 +106,13 @@ impl RequestId {
 
     /// Gives the next command the key of the last one, which was refused.
     pub(crate) fn reuse_key(&self) {
-        self.0.asked.fetch_sub(1, Ordering::Relaxed);
+        self.0.command_count.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Returns the deduplication key of the request's next command. C6: it includes the actor, so
     /// that nobody can obtain the result of another actor's request.
-    pub(crate) fn next(&self, actor: &ActorName) -> String {
-        let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn next_dedup_key(&self, actor: &ActorName) -> String {
+        let number = self.0.command_count.fetch_add(1, Ordering::Relaxed);
         format!("{actor} {} {number}", self.0.request.key)
     }
 }

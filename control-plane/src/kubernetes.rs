@@ -27,7 +27,7 @@ pub struct KubernetesApi {
 
 impl KubernetesApi {
     /// Reads one of the credential files. The kubelet replaces the token regularly, so none is cached.
-    pub(crate) fn read(&self, name: &str) -> Result<String, String> {
+    pub(crate) fn read_credential(&self, name: &str) -> Result<String, String> {
         let path = self.credentials_dir.join(name);
         let text = std::fs::read_to_string(&path);
         text.map(|text| text.trim().to_owned())
@@ -39,18 +39,19 @@ impl KubernetesApi {
         let failed = |error: reqwest::Error| error_chain(&error);
         let builder = http_client::builder(
             &self.url,
-            Some(self.read("ca.crt")?.as_bytes()),
+            Some(self.read_credential("ca.crt")?.as_bytes()),
             ProxyUse::Never,
         )?;
         let client = builder.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
-        let (api, namespace) = (&self.url, self.read("namespace")?);
+        let (api, namespace) = (&self.url, self.read_credential("namespace")?);
         let url = format!(
             "{api}/api/v1/namespaces/{namespace}/configmaps/{name}?fieldManager=writ&force=true"
         );
         let body = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name }, "data": { "ca.pem": ca_pem },
         });
-        let request = client.patch(url).bearer_auth(self.read("token")?).body(body.to_string());
+        let request =
+            client.patch(url).bearer_auth(self.read_credential("token")?).body(body.to_string());
         let request = request.header(reqwest::header::CONTENT_TYPE, "application/apply-patch+yaml");
         request.send().await.and_then(reqwest::Response::error_for_status).map(drop).map_err(failed)
     }

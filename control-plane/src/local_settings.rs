@@ -21,7 +21,7 @@ impl LocalSettings {
         leader: &LeaderHandle,
         keys: &ControlPlaneKeys,
     ) -> v1::ClusterAddress {
-        let nodes = leader.standing().borrow().nodes.clone();
+        let nodes = leader.cluster_view().borrow().nodes.clone();
         v1::ClusterAddress {
             urls: nodes.values().map(|address| format!("https://{address}")).collect(),
             ca_sha256: keys.get().current.ca_digest().0.to_vec(),
@@ -32,6 +32,6 @@ impl LocalSettings {
 
     /// Returns the time of the newest backup made on this node or on a peer, or 0 if there is none.
     pub(crate) fn last_backup_micros(&self, leader: &LeaderHandle) -> i64 {
-        crate::marker_files::last_backup(&self.data_dir).0.max(leader.contact().last_backup().0)
+        crate::marker_files::last_backup(&self.data_dir).0.max(leader.peers().last_backup().0)
     }
 }

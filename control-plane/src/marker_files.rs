@@ -17,24 +17,24 @@ fn touch(path: &Path, at: SystemTime) -> io::Result<()> {
     std::fs::File::create_new(path)?.set_modified(at)
 }
 
-fn modified(path: &Path) -> Option<Timestamp> {
+fn modified_time(path: &Path) -> Option<Timestamp> {
     let since = std::fs::metadata(path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
     since.as_micros().try_into().ok().map(Timestamp)
 }
 
 /// Records that a backup was just completed.
-pub fn note_backup(data_dir: &Path) -> io::Result<()> {
-    note_backup_at(data_dir, SystemTime::now())
+pub fn record_backup(data_dir: &Path) -> io::Result<()> {
+    record_backup_at(data_dir, SystemTime::now())
 }
 
 /// Records that the newest backup was made at `at`.
-pub(crate) fn note_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
+pub(crate) fn record_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
     touch(&data_dir.join(LAST_BACKUP), at)
 }
 
 /// Returns the time of the newest backup, or 0 if there is none.
 pub(crate) fn last_backup(data_dir: &Path) -> Timestamp {
-    modified(&data_dir.join(LAST_BACKUP)).unwrap_or_default()
+    modified_time(&data_dir.join(LAST_BACKUP)).unwrap_or_default()
 }
 
 /// Declares that `data_dir` is an older copy. For a day, the control plane adopts the newer configuration of a node.
@@ -43,5 +43,5 @@ pub fn declare_restore(data_dir: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn is_restore_declared(data_dir: &Path, now: Timestamp) -> bool {
-    modified(&data_dir.join(RESTORE_DECLARED)).is_some_and(|at| now < at.plus(DECLARED_FOR))
+    modified_time(&data_dir.join(RESTORE_DECLARED)).is_some_and(|at| now < at.plus(DECLARED_FOR))
 }

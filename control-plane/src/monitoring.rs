@@ -21,7 +21,7 @@ use crate::event_shipper::ShippingStatus;
 use crate::fleet::FleetTracker;
 use crate::leader::LeaderHandle;
 use crate::local_settings::LocalSettings;
-use crate::raft::cluster_view::progress;
+use crate::raft::cluster_view::replication_progress;
 
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const MICROS_PER_SECOND: i64 = 1_000_000;
@@ -32,11 +32,11 @@ const EXPIRED_WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
 pub(crate) struct NodeMonitor {
     pub(crate) leader: Arc<LeaderHandle>,
     pub(crate) fleet: Arc<FleetTracker>,
-    pub(crate) recording: watch::Receiver<ShippingStatus>,
+    pub(crate) shipping: watch::Receiver<ShippingStatus>,
     pub(crate) local: Arc<LocalSettings>,
 }
 
-fn gauge(registry: &mut Registry, name: &str, help: &str, value: impl TryInto<i64>) {
+fn add_gauge(registry: &mut Registry, name: &str, help: &str, value: impl TryInto<i64>) {
     registry.register(name, help, ConstGauge::new(value.try_into().unwrap_or(i64::MAX)));
 }
 
@@ -52,39 +52,45 @@ fn node_state(node: &v1::EdgeStatus, epoch: u64) -> &'static str {
 impl NodeMonitor {
     pub(crate) fn router(self) -> Router {
         let metrics = async |State(node): State<Arc<Self>>| {
-            ([(header::CONTENT_TYPE, CONTENT_TYPE)], node.render())
+            ([(header::CONTENT_TYPE, CONTENT_TYPE)], node.render_metrics())
         };
-        let ready =
-            async |State(node): State<Arc<Self>>| match node.leader.standing().borrow().leader {
-                Some(_) => "ok\n".into_response(),
-                None => {
-                    (StatusCode::SERVICE_UNAVAILABLE, "this node knows no leader\n").into_response()
-                }
-            };
+        let ready = async |State(node): State<Arc<Self>>| match node
+            .leader
+            .cluster_view()
+            .borrow()
+            .leader
+        {
+            Some(_) => "ok\n".into_response(),
+            None => {
+                (StatusCode::SERVICE_UNAVAILABLE, "this node knows no leader\n").into_response()
+            }
+        };
         let routes = Router::new().route("/metrics", get(metrics)).route("/readyz", get(ready));
         routes.route("/livez", get(async || "ok\n")).with_state(Arc::new(self))
     }
 
-    fn render(&self) -> String {
-        let (state, view) = (self.leader.state(), self.leader.standing().borrow().clone());
+    fn render_metrics(&self) -> String {
+        let (state, view) = (self.leader.state(), self.leader.cluster_view().borrow().clone());
         let mut registry = Registry::with_prefix("writ_control_plane");
         let all = &mut registry;
-        gauge(all, "has_leader", "1 if this node knows a leader", view.leader.is_some());
-        gauge(all, "is_leader", "1 if this node is the leader", view.leads());
-        gauge(all, "term", "The Raft term, which grows with each election", view.term);
-        gauge(all, "voters", "Voting nodes", view.voters.len());
-        gauge(all, "last_event", "Number of the last event in the log", state.last.0);
-        gauge(all, "epoch", "The configuration's epoch", state.epoch.0);
+        add_gauge(all, "has_leader", "1 if this node knows a leader", view.leader.is_some());
+        add_gauge(all, "is_leader", "1 if this node is the leader", view.is_leader());
+        add_gauge(all, "term", "The Raft term, which grows with each election", view.term);
+        add_gauge(all, "voters", "Voting nodes", view.voters.len());
+        add_gauge(all, "last_event", "Number of the last event in the log", state.last.0);
+        add_gauge(all, "epoch", "The configuration's epoch", state.epoch.0);
         let backup = self.local.last_backup_micros(&self.leader) / MICROS_PER_SECOND;
-        gauge(all, "last_backup_timestamp_seconds", "Time of the newest backup, or 0", backup);
-        if view.leads() {
-            let silent =
-                view.voters.iter().filter(|id| progress(self.leader.raft(), **id).is_silent);
-            gauge(all, "voters_silent", "Voters that do not answer the leader", silent.count());
-            let unshipped = state.last.0.saturating_sub(self.recording.borrow().event);
-            gauge(all, "events_unshipped", "Events that the lake has not stored", unshipped);
-            self.add_approvals(all, &state);
-            self.add_fleet(all, &state);
+        add_gauge(all, "last_backup_timestamp_seconds", "Time of the newest backup, or 0", backup);
+        if view.is_leader() {
+            let silent = view
+                .voters
+                .iter()
+                .filter(|id| replication_progress(self.leader.raft(), **id).is_silent);
+            add_gauge(all, "voters_silent", "Voters that do not answer the leader", silent.count());
+            let unshipped = state.last.0.saturating_sub(self.shipping.borrow().last_shipped);
+            add_gauge(all, "events_unshipped", "Events that the lake has not stored", unshipped);
+            self.add_approval_metrics(all, &state);
+            self.add_fleet_metrics(all, &state);
         }
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -92,17 +98,17 @@ impl NodeMonitor {
         text
     }
 
-    fn add_approvals(&self, all: &mut Registry, state: &ControlState) {
+    fn add_approval_metrics(&self, all: &mut Registry, state: &ControlState) {
         let now = self.leader.log_time();
         let pending = state.approvals.values().filter(|it| it.status == ApprovalStatus::Pending);
-        gauge(all, "approvals_pending", "Requests that wait for a decision", pending.count());
+        add_gauge(all, "approvals_pending", "Requests that wait for a decision", pending.count());
         let went_unanswered = |it: &&Approval| {
             it.status == ApprovalStatus::Expired
                 && it.votes.is_empty()
                 && now.since(it.expires_at) < EXPIRED_WINDOW
         };
         let expired = state.approvals.values().filter(went_unanswered).count();
-        gauge(
+        add_gauge(
             all,
             "approvals_unanswered",
             "Requests that expired without a vote in the last hour",
@@ -110,8 +116,8 @@ impl NodeMonitor {
         );
     }
 
-    fn add_fleet(&self, all: &mut Registry, state: &ControlState) {
-        let nodes = self.fleet.list(state);
+    fn add_fleet_metrics(&self, all: &mut Registry, state: &ControlState) {
+        let nodes = self.fleet.node_statuses(state);
         let counts = Family::<[(&str, String); 3], Gauge>::default();
         for node in &nodes {
             let kind = if node.kind() == v1::NodeKind::Lake { "lake" } else { "edge" };
@@ -130,17 +136,17 @@ impl NodeMonitor {
         all.register("nodes", "Enrolled edges and lakes", counts);
         let connected = || nodes.iter().filter(|node| node.connected);
         let unreached: usize = connected().map(|node| node.unreachable_databases.len()).sum();
-        gauge(
+        add_gauge(
             all,
             "databases_unreached",
             "Pairs of an edge and a database that it has not reached",
             unreached,
         );
         let lag = connected().map(|node| node.audit_lag_ms).max().unwrap_or(0) / 1_000;
-        gauge(all, "audit_lag_seconds", "Longest wait of an edge's record for the lake", lag);
+        add_gauge(all, "audit_lag_seconds", "Longest wait of an edge's record for the lake", lag);
         if let Some(first) = connected().map(|node| node.certificate_expires_at_micros).min() {
             let help = "Earliest expiry of a connected node's certificate";
-            gauge(all, "certificate_expiry_timestamp_seconds", help, first / MICROS_PER_SECOND);
+            add_gauge(all, "certificate_expiry_timestamp_seconds", help, first / MICROS_PER_SECOND);
         }
     }
 }

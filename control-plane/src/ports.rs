@@ -32,7 +32,7 @@ impl ControlPlanePorts {
     /// compiler.
     #[must_use]
     pub fn standard() -> Self {
-        Self::system(compiles)
+        Self::system(check_policies_compile)
     }
 
     /// Returns the system clock and system randomness with a custom policy check.
@@ -55,7 +55,7 @@ impl ControlPlanePorts {
 }
 
 /// Checks that a policy set compiles. The error names the location of the problem.
-pub fn compiles(files: &[PolicyFile]) -> Result<(), String> {
+pub fn check_policies_compile(files: &[PolicyFile]) -> Result<(), String> {
     writ_policy::Policies::compile(&writ_policy::with_default_pack(files))
         .map(|_| ())
         .map_err(|e| e.to_string())

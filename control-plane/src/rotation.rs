@@ -22,7 +22,7 @@ use crate::fleet::FleetTracker;
 use crate::leader::{CommandOutcome, LeaderHandle, SubmitError};
 use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::staging::{StagingError, install};
+use crate::pki::staging::{StagingError, install_staged_keys};
 use crate::raft::peer_connector::PeerConnector;
 
 /// The time that the leader waits for a node to store new keys.
@@ -62,7 +62,7 @@ pub(crate) enum RotationError {
 /// Runs the steps of a rotation on the leader.
 pub(crate) struct KeyRotator {
     pub(crate) leader: Arc<LeaderHandle>,
-    pub(crate) nodes: PeerConnector,
+    pub(crate) connector: PeerConnector,
     pub(crate) fleet: Arc<FleetTracker>,
     /// The lifetime of a user's token.
     pub(crate) token_valid: DurationMs,
@@ -77,7 +77,7 @@ impl KeyRotator {
         overlap: Option<DurationMs>,
         force: bool,
     ) -> Result<v1::KeyStatus, RotationError> {
-        let (keys, now) = (&self.nodes.keys, self.leader.now());
+        let (keys, now) = (&self.connector.keys, self.leader.now());
         if keys.get().current.ca.limits_path_length() && !force {
             return Err(RotationError::LimitedCa);
         }
@@ -96,47 +96,47 @@ impl KeyRotator {
             match outcome.events.last() {
                 Some(Event::KeysStaged { token_key, .. }) if token_key.id != new.token.id => {}
                 Some(Event::KeysRotated { .. }) => {
-                    return self.settle(&outcome, &self.fleet.recent_nodes(now)).await;
+                    return self.wait_for_nodes(&outcome, &self.fleet.recent_nodes(now)).await;
                 }
                 _ => break outcome,
             }
         };
-        self.distribute(stored.expose()).await?;
+        self.distribute_keys(stored.expose()).await?;
         // Edges must know the key before it signs a token.
         self.fleet.wait_for_epoch(staged.epoch).await;
         let overlap = overlap.unwrap_or_else(needed);
-        self.advance(by, KeyCommand::Activate { token_key_id: new.token.id, overlap }).await
+        self.submit_and_wait(by, KeyCommand::Activate { token_key_id: new.token.id, overlap }).await
     }
 
     /// Ends the overlap now.
     pub(crate) async fn retire(&self, by: ActorName) -> Result<v1::KeyStatus, RotationError> {
         // A client that trusts only the current CA would reject an edge that has not renewed yet.
-        let version = self.nodes.keys.get().version();
+        let version = self.connector.keys.get().version();
         self.fleet.wait_for_keys(&self.fleet.connected_nodes(), version).await;
-        self.advance(by, KeyCommand::Retire).await
+        self.submit_and_wait(by, KeyCommand::Retire).await
     }
 
     /// Submits an activation or a retirement, and waits for its effect.
-    async fn advance(
+    async fn submit_and_wait(
         &self,
         by: ActorName,
         step: KeyCommand,
     ) -> Result<v1::KeyStatus, RotationError> {
         let connected = self.fleet.connected_nodes();
-        self.settle(&self.submit(by, step).await?, &connected).await
+        self.wait_for_nodes(&self.submit(by, step).await?, &connected).await
     }
 
     /// Waits until the edges and lakes in `nodes` have applied a step.
-    async fn settle(
+    async fn wait_for_nodes(
         &self,
         step: &CommandOutcome,
         nodes: &[EdgeId],
     ) -> Result<v1::KeyStatus, RotationError> {
-        let keys = &self.nodes.keys;
-        keys.follow(&self.leader.state())?;
+        let keys = &self.connector.keys;
+        keys.apply_rotations(&self.leader.state())?;
         self.fleet.wait_for_keys(nodes, keys.get().version()).await;
         self.fleet.wait_for_epoch(step.epoch).await;
-        Ok(status(&self.leader, keys, &self.fleet))
+        Ok(key_status(&self.leader, keys, &self.fleet))
     }
 
     async fn submit(&self, by: ActorName, step: KeyCommand) -> Result<CommandOutcome, SubmitError> {
@@ -144,42 +144,44 @@ impl KeyRotator {
     }
 
     /// Stores the staged keys on every member, including learners.
-    async fn distribute(&self, stored: &[u8]) -> Result<(), RotationError> {
-        let mut members = self.leader.standing().borrow().nodes.clone();
+    async fn distribute_keys(&self, stored: &[u8]) -> Result<(), RotationError> {
+        let mut members = self.leader.cluster_view().borrow().nodes.clone();
         let joined = self.leader.state().log.nodes.clone();
         if joined.is_admitted(joined.last) && !members.contains_key(&joined.last) {
             let reason = "it is still joining, or it was dropped by a restore".to_owned();
             return Err(RotationError::Node { id: joined.last, reason });
         }
-        members.remove(&self.nodes.own.id);
+        members.remove(&self.connector.identity.id);
         let send = members.iter().map(async |(id, address)| {
             let sent =
-                tokio::time::timeout(INSTALLED_WITHIN, self.send(*id, address, stored)).await;
+                tokio::time::timeout(INSTALLED_WITHIN, self.send_keys(*id, address, stored)).await;
             let sent = sent.unwrap_or_else(|_| Err("it did not answer".to_owned()));
             sent.map_err(|reason| RotationError::Node { id: *id, reason })
         });
         try_join_all(send).await?;
-        Ok(install(&self.nodes.keys, self.leader.watch(), stored).await?)
+        Ok(install_staged_keys(&self.connector.keys, self.leader.watch(), stored).await?)
     }
 
-    async fn send(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
-        let request =
-            v1::InstallKeysRequest { call: Some(self.nodes.call(id)), keys: stored.to_vec() };
-        let mut node = ReplicationServiceClient::new(self.nodes.channel(id, address)?);
+    async fn send_keys(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
+        let request = v1::InstallKeysRequest {
+            call: Some(self.connector.call_header(id)),
+            keys: stored.to_vec(),
+        };
+        let mut node = ReplicationServiceClient::new(self.connector.channel(id, address)?);
         node.install_keys(request).await.map(drop).map_err(|status| status.message().to_owned())
     }
 }
 
 /// Describes the keys for `writ cluster status`.
-pub(crate) fn status(
+pub(crate) fn key_status(
     leader: &LeaderHandle,
     keys: &ControlPlaneKeys,
     fleet: &FleetTracker,
 ) -> v1::KeyStatus {
-    let (state, members) = (leader.state(), leader.standing().borrow().nodes.clone());
+    let (state, members) = (leader.state(), leader.cluster_view().borrow().nodes.clone());
     let rotation = &state.log.keys;
     let enrolled = state.nodes.iter().map(|(name, _)| name).filter(|_| rotation.version > 0);
-    let outdated = enrolled.filter(|name| !fleet.has_keys(name, rotation.version));
+    let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
@@ -203,7 +205,7 @@ pub(crate) fn publish_ca(keys: &ControlPlaneKeys, path: &Path) -> Result<(), Key
 
 /// Applies each step of a rotation to this node's keys and to `ca_file`. Returns an error if the
 /// node cannot switch keys. It must then stop, because it would trust retired ones.
-pub(crate) async fn follow(
+pub(crate) async fn follow_rotations(
     keys: Arc<ControlPlaneKeys>,
     mut state: watch::Receiver<Arc<ControlState>>,
     ca_file: PathBuf,
@@ -212,7 +214,7 @@ pub(crate) async fn follow(
     loop {
         let changed = state.wait_for(|state| state.log.keys.version != applied).await;
         let Ok(newest) = changed.map(|state| Arc::clone(&state)) else { return Ok(()) };
-        keys.follow(&newest)?;
+        keys.apply_rotations(&newest)?;
         if let Err(error) = publish_ca(&keys, &ca_file) {
             tracing::error!(%error, "could not write the CA certificates for clients");
         }
@@ -224,7 +226,7 @@ pub(crate) async fn follow(
 pub(crate) async fn retire_when_due(leader: Arc<LeaderHandle>) {
     let mut state = leader.watch();
     while state.wait_for(|state| state.log.keys.overlap_ends.is_some()).await.is_ok() {
-        leader.leads().await;
+        leader.wait_until_leader().await;
         if leader.state().log.keys.overlap_ends.is_some_and(|ends| ends <= leader.log_time()) {
             let retire = ClusterCommand::Keys(KeyCommand::Retire).into();
             if let Err(error) = leader.submit(ActorName::System, retire).await {

@@ -16,7 +16,7 @@ pub(crate) async fn create(
     file: &Path,
     renewed: bool,
 ) -> Result<CommandOutcome> {
-    use writ_control_plane::backup::{BackupWriter, keep_recovery_key, note_backup};
+    use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_key};
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
@@ -34,7 +34,7 @@ pub(crate) async fn create(
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await? {
-        backup.add(events).map_err(|e| failed(&e))?;
+        backup.append_events(events).map_err(|e| failed(&e))?;
         last = end;
     }
     let key = backup.finish(writ_model::EventSeq(last)).map_err(|e| failed(&e))?;
@@ -53,9 +53,9 @@ pub(crate) async fn create(
     }
     // Store the key only after it has been shown.
     if let Some(key) = key {
-        keep_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
+        store_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
-    if let Err(error) = note_backup(&config.data_dir) {
+    if let Err(error) = record_backup(&config.data_dir) {
         crate::output::print_note(&format!(
             "The backup is complete, but its time could not be recorded: {error}"
         ));
@@ -87,7 +87,7 @@ pub(crate) async fn restore(
     let restored =
         restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
     let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
-    let RestoreSummary { cluster, last, at, epoch, later, unproven } = restored;
+    let RestoreSummary { cluster, last, at, epoch, recovered_events: later, unproven } = restored;
     let (at, dir) = (format_time(at.0), config.data_dir.display());
     let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
         serde_json::json!({ "source": source, "first_event": first, "last_event": last })

@@ -44,7 +44,7 @@ pub(crate) struct ClientFactory {
     urls: Vec<String>,
 }
 
-async fn until<T, F: Future<Output = Option<T>>>(
+async fn poll_until<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut ask: impl FnMut() -> F,
 ) -> Result<T> {
@@ -60,9 +60,10 @@ async fn until<T, F: Future<Output = Option<T>>>(
 
 impl ClientFactory {
     /// Waits for the first node of a new control plane to start, and reads its credentials.
-    pub(crate) async fn of_first(node: &NodeProcess) -> Result<Self> {
+    pub(crate) async fn from_first_node(node: &NodeProcess) -> Result<Self> {
         let (ca, token) = (node.dir.join("ca.pem"), node.dir.join("admin.token"));
-        until("the first node", || async { (ca.exists() && token.exists()).then_some(()) }).await?;
+        poll_until("the first node", || async { (ca.exists() && token.exists()).then_some(()) })
+            .await?;
         let token = std::fs::read_to_string(token)?;
         // Copy the CA certificate, so that it outlives the node's directory.
         let kept = node.dir.with_extension("pem");
@@ -71,7 +72,7 @@ impl ClientFactory {
     }
 
     /// Returns the same credentials with the URLs of `nodes`.
-    pub(crate) fn at(self, nodes: &[NodeProcess]) -> Self {
+    pub(crate) fn with_nodes(self, nodes: &[NodeProcess]) -> Self {
         Self { urls: nodes.iter().map(NodeProcess::url).collect(), ..self }
     }
 
@@ -123,7 +124,7 @@ impl ClientFactory {
     }
 
     /// Returns true if there is a leader, and all nodes are reachable voters that have caught up.
-    pub(crate) async fn are_well(&self) -> bool {
+    pub(crate) async fn is_cluster_healthy(&self) -> bool {
         let is_well = |status: v1::ClusterStatusReply| {
             let members = &status.members;
             status.leader > 0
@@ -137,14 +138,14 @@ impl ClientFactory {
     }
 
     pub(crate) async fn leader(&self) -> Result<u64> {
-        until("a leader", || async {
+        poll_until("a leader", || async {
             self.status().await.ok().map(|status| status.leader).filter(|leader| *leader > 0)
         })
         .await
     }
 
     /// Returns, for each principal, the sequence numbers of the events that added it.
-    pub(crate) async fn added(&self) -> Result<BTreeMap<String, Vec<u64>>> {
+    pub(crate) async fn principal_add_events(&self) -> Result<BTreeMap<String, Vec<u64>>> {
         let request = v1::ListEventsRequest { from: 1, follow: false };
         let mut events = self.connect(0)?.list_events(request).await?.into_inner();
         let mut added: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -160,7 +161,7 @@ impl ClientFactory {
 }
 
 /// Adds a user. Returns the event number and the epoch from the reply.
-pub(crate) async fn add(
+pub(crate) async fn add_user(
     admin: &mut AuthenticatedAdminClient,
     id: &str,
 ) -> std::result::Result<(u64, u64), Status> {
@@ -171,7 +172,7 @@ pub(crate) async fn add(
 }
 
 /// Reads the last event number and the epoch.
-pub(crate) async fn look(
+pub(crate) async fn read_log_position(
     admin: &mut AuthenticatedAdminClient,
 ) -> std::result::Result<(u64, u64), Status> {
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();

@@ -18,7 +18,7 @@ pub(crate) struct Told {
 
 /// Returns the consistency violations in `history`. `log` maps each user to the events that added
 /// it.
-pub(crate) fn faults(history: &[Told], log: &BTreeMap<String, Vec<u64>>) -> Vec<String> {
+pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>) -> Vec<String> {
     let mut faults = Vec::new();
     for told in history {
         let Some(added) = &told.added else { continue };

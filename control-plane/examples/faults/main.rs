@@ -23,7 +23,7 @@ mod nodes;
 mod relay;
 
 use clients::ClientFactory;
-use history::{Told, faults};
+use history::{Told, find_violations};
 use nodes::NodeProcess;
 use relay::SimulatedNetwork;
 
@@ -87,7 +87,7 @@ impl ClusterUnderTest {
         let links = SimulatedNetwork::new(takes);
         let mut nodes = vec![NodeProcess::new(1, root, &links, small_disks).await?];
         nodes[0].start(&links, Durability::Synced)?;
-        let clients = ClientFactory::of_first(&nodes[0]).await?;
+        let clients = ClientFactory::from_first_node(&nodes[0]).await?;
         for id in 2..=3 {
             let mut node = NodeProcess::new(id, root, &links, small_disks).await?;
             clients.join(&nodes[0], &node).await?;
@@ -99,16 +99,16 @@ impl ClusterUnderTest {
             node.kill()?;
             node.start(&links, durability)?;
         }
-        let clients = clients.at(&nodes);
+        let clients = clients.with_nodes(&nodes);
         let (history, twice, refused) = (Arc::default(), Arc::default(), Arc::default());
         let begun = Instant::now();
         let cluster = Self { nodes, links, clients, durability, begun, history, twice, refused };
-        cluster.recovered().await?;
+        cluster.wait_for_recovery().await?;
         Ok(cluster)
     }
 
     /// Starts clients that add users and read the log position until `stop` is set.
-    fn load(&self, clients: usize, stop: &Arc<AtomicBool>) -> JoinSet<()> {
+    fn start_load(&self, clients: usize, stop: &Arc<AtomicBool>) -> JoinSet<()> {
         let mut work = JoinSet::new();
         for client in 0..clients {
             let (mut admin, begun) = (self.clients.admin(client), self.begun);
@@ -124,8 +124,8 @@ impl ClusterUnderTest {
                     let name = (number % 4 != 3).then(|| format!("user:c{client}n{number}"));
                     let asked = begun.elapsed();
                     let told = match &name {
-                        Some(name) => clients::add(&mut admin, name).await,
-                        None => clients::look(&mut admin).await,
+                        Some(name) => clients::add_user(&mut admin, name).await,
+                        None => clients::read_log_position(&mut admin).await,
                     };
                     let heard = begun.elapsed();
                     match told {
@@ -155,9 +155,9 @@ impl ClusterUnderTest {
     }
 
     /// Waits until all nodes have caught up.
-    async fn recovered(&self) -> Result<()> {
+    async fn wait_for_recovery(&self) -> Result<()> {
         let begun = Instant::now();
-        while !self.clients.are_well().await {
+        while !self.clients.is_cluster_healthy().await {
             if begun.elapsed() > RECOVERY_TIMEOUT {
                 return Err("the nodes do not find together again".into());
             }
@@ -168,7 +168,7 @@ impl ClusterUnderTest {
 
     /// Waits until a write that starts from now on is acknowledged, and returns the time that this
     /// took.
-    async fn next_answer(&self) -> Result<Duration> {
+    async fn time_next_write(&self) -> Result<Duration> {
         let from = self.begun.elapsed();
         loop {
             let heard =
@@ -187,7 +187,7 @@ impl ClusterUnderTest {
 
     /// Injects one fault and waits for recovery. Returns the time until the next write, if a
     /// majority of nodes survived.
-    async fn suffer(&mut self, fault: InjectedFault) -> Result<Option<Duration>> {
+    async fn inject_fault(&mut self, fault: InjectedFault) -> Result<Option<Duration>> {
         let leader = self.clients.leader().await?;
         let place = self.nodes.iter().position(|node| node.id == leader).ok_or("no such node")?;
         let others = self.nodes.iter().map(|node| node.id).filter(|id| *id != leader);
@@ -198,66 +198,66 @@ impl ClusterUnderTest {
         let answered = match fault {
             InjectedFault::KillLeader => {
                 self.nodes[place].kill()?;
-                let answered = self.next_answer().await?;
+                let answered = self.time_next_write().await?;
                 self.nodes[place].start(&links, durability)?;
                 Some(answered)
             }
             InjectedFault::StopLeader => {
-                self.nodes[place].stop()?;
-                let answered = self.next_answer().await?;
+                self.nodes[place].pause()?;
+                let answered = self.time_next_write().await?;
                 tokio::time::sleep(FAULT_LASTS).await;
-                self.nodes[place].go_on()?;
+                self.nodes[place].resume()?;
                 Some(answered)
             }
             InjectedFault::CutOff
             | InjectedFault::NothingArrives
             | InjectedFault::NothingLeaves => {
                 match fault {
-                    InjectedFault::NothingArrives => links.set(arrives),
-                    InjectedFault::NothingLeaves => links.set(leaves),
-                    _ => links.set(arrives.chain(leaves)),
+                    InjectedFault::NothingArrives => links.set_cut_links(arrives),
+                    InjectedFault::NothingLeaves => links.set_cut_links(leaves),
+                    _ => links.set_cut_links(arrives.chain(leaves)),
                 }
-                let answered = self.next_answer().await?;
+                let answered = self.time_next_write().await?;
                 tokio::time::sleep(FAULT_LASTS).await;
-                links.set([]);
+                links.set_cut_links([]);
                 Some(answered)
             }
             InjectedFault::FullDisk => {
-                let answered = self.without_room(place).await?;
+                let answered = self.inject_full_disk(place).await?;
                 Some(answered)
             }
             InjectedFault::KillAll => {
-                self.begin_again()?;
+                self.heal_and_restart()?;
                 None
             }
             InjectedFault::StartFromCopies => {
-                self.start_from_copies()?;
+                self.simulate_power_loss()?;
                 None
             }
         };
-        self.next_answer().await?;
-        self.recovered().await?;
+        self.time_next_write().await?;
+        self.wait_for_recovery().await?;
         Ok(answered)
     }
 
     /// Fills a node's disk until the node exits, as it must when it cannot write (C3). Then frees
     /// the space and restarts the node, as a service manager would.
-    async fn without_room(&mut self, place: usize) -> Result<Duration> {
+    async fn inject_full_disk(&mut self, place: usize) -> Result<Duration> {
         let answered = async {
             let begun = Instant::now();
             // Keep filling: the node deletes its own files, and the last page of its log has free
             // space.
-            while !self.nodes[place].has_ended()? {
+            while !self.nodes[place].has_exited()? {
                 if begun.elapsed() > RECOVERY_TIMEOUT {
                     return Err("it goes on as if there were room".into());
                 }
-                self.nodes[place].fill()?;
+                self.nodes[place].fill_disk()?;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            self.next_answer().await
+            self.time_next_write().await
         };
         let answered = answered.await;
-        self.nodes[place].clear()?;
+        self.nodes[place].free_disk()?;
         self.nodes[place].kill()?;
         self.nodes[place].start(&self.links, self.durability)?;
         answered
@@ -265,11 +265,11 @@ impl ClusterUnderTest {
 
     /// Simulates a simultaneous power loss by restarting all nodes from copies of their
     /// directories.
-    fn start_from_copies(&mut self) -> Result<()> {
-        self.nodes.iter().try_for_each(NodeProcess::stop)?;
+    fn simulate_power_loss(&mut self) -> Result<()> {
+        self.nodes.iter().try_for_each(NodeProcess::pause)?;
         for node in &mut self.nodes {
             let copy = node.dir.with_extension("copy");
-            copied(&node.dir, &copy)?;
+            copy_dir(&node.dir, &copy)?;
             node.kill()?;
             std::fs::remove_dir_all(&node.dir)?;
             std::fs::rename(copy, &node.dir)?;
@@ -278,16 +278,16 @@ impl ClusterUnderTest {
     }
 
     /// Restores all links and restarts all nodes.
-    fn begin_again(&mut self) -> Result<()> {
+    fn heal_and_restart(&mut self) -> Result<()> {
         let (links, durability) = (self.links.clone(), self.durability);
-        links.set([]);
+        links.set_cut_links([]);
         self.nodes.iter_mut().try_for_each(NodeProcess::kill)?;
         self.nodes.iter_mut().try_for_each(|node| node.start(&links, durability))
     }
 
     /// Kills the nodes and checks that their logs are identical up to the last event that all have
     /// (C1). Returns that event's number.
-    fn compare(&mut self) -> Result<u64> {
+    fn compare_logs(&mut self) -> Result<u64> {
         self.nodes.iter_mut().try_for_each(NodeProcess::kill)?;
         let open = |node: &NodeProcess| RaftStore::open(&node.dir.join("raft"), Durability::Synced);
         let stores = self.nodes.iter().map(open).collect::<std::result::Result<Vec<_>, _>>()?;
@@ -310,13 +310,13 @@ impl ClusterUnderTest {
     }
 }
 
-fn copied(from: &Path, to: &Path) -> Result<()> {
+fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let to = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
-            true => copied(&entry.path(), &to)?,
+            true => copy_dir(&entry.path(), &to)?,
             false => drop(std::fs::copy(entry.path(), to)?),
         }
     }
@@ -324,7 +324,7 @@ fn copied(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Formats the count, median, 99th percentile and maximum of `times` as table cells.
-fn figures(mut times: Vec<Duration>) -> String {
+fn format_latencies(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let at =
         |percent: usize| match times.get((times.len() * percent).div_ceil(100).saturating_sub(1)) {
@@ -342,13 +342,13 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     let mut cluster =
         ClusterUnderTest::new(root.path(), durability, Duration::ZERO, small_disks).await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let mut work = cluster.load(CLIENTS, &stop);
-    cluster.next_answer().await?;
+    let mut work = cluster.start_load(CLIENTS, &stop);
+    cluster.time_next_write().await?;
     let mut answered: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     let mut found = Vec::new();
     for (round, fault) in rounds.iter().enumerate() {
         let begun = Instant::now();
-        match cluster.suffer(*fault).await {
+        match cluster.inject_fault(*fault).await {
             Ok(next) => {
                 eprintln!("{round}: {fault:?}, the next write took {next:?}");
                 let lasted = begun.elapsed();
@@ -357,22 +357,22 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
             Err(error) => {
                 eprintln!("{round}: {fault:?}: {error}");
                 found.push(format!("round {round}, {fault:?}: {error}"));
-                cluster.begin_again()?;
-                cluster.recovered().await?;
+                cluster.heal_and_restart()?;
+                cluster.wait_for_recovery().await?;
             }
         }
     }
     stop.store(true, Ordering::Relaxed);
     while work.join_next().await.is_some() {}
-    let log = cluster.clients.added().await?;
+    let log = cluster.clients.principal_add_events().await?;
     let history = std::mem::take(&mut *cluster.history.lock());
-    found.extend(faults(&history, &log));
+    found.extend(find_violations(&history, &log));
     found.extend(cluster.twice.lock().drain(..));
     let refused = std::mem::take(&mut *cluster.refused.lock());
     let added = refused.iter().filter(|name| log.contains_key(*name));
     found.extend(added.map(|name| format!("{name} was refused, and is there")));
     if durability == Durability::Synced {
-        cluster.compare()?;
+        cluster.compare_logs()?;
     }
     let seconds = cluster.begun.elapsed().as_secs_f64();
     println!(
@@ -383,17 +383,17 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     );
     println!("\n| fault | rounds | next write, median | 99 % | longest |\n|---|---|---|---|---|");
     for (fault, times) in answered {
-        println!("| {fault} | {} |", figures(times));
+        println!("| {fault} | {} |", format_latencies(times));
     }
     Ok(found)
 }
 
 /// Measures write and read latency with a one-way delay of `takes` between nodes.
-async fn far_apart(takes: Duration, clients: usize, lasts: Duration) -> Result<()> {
+async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) -> Result<()> {
     let root = tempfile::tempdir()?;
     let cluster = ClusterUnderTest::new(root.path(), Durability::Synced, takes, false).await?;
     let (term, stop) = (cluster.clients.term().await?, Arc::new(AtomicBool::new(false)));
-    let mut work = cluster.load(clients, &stop);
+    let mut work = cluster.start_load(clients, &stop);
     tokio::time::sleep(lasts).await;
     stop.store(true, Ordering::Relaxed);
     while work.join_next().await.is_some() {}
@@ -406,19 +406,22 @@ async fn far_apart(takes: Duration, clients: usize, lasts: Duration) -> Result<(
     let history = std::mem::take(&mut *cluster.history.lock());
     for (name, writes) in [("writes of all clients", true), ("their reads", false)] {
         let told = history.iter().filter(|told| told.added.is_some() == writes);
-        println!("| {name} | {} |", figures(told.map(|told| told.heard - told.asked).collect()));
+        println!(
+            "| {name} | {} |",
+            format_latencies(told.map(|told| told.heard - told.asked).collect())
+        );
     }
     let leader = cluster.clients.leader().await?;
     for (place, node) in cluster.nodes.iter().enumerate() {
         let (mut admin, mut times) = (cluster.clients.admin(place), Vec::new());
-        clients::look(&mut admin).await?;
+        clients::read_log_position(&mut admin).await?;
         for number in 0..WRITES_ALONE {
             let begun = Instant::now();
-            clients::add(&mut admin, &format!("user:at{place}n{number}")).await?;
+            clients::add_user(&mut admin, &format!("user:at{place}n{number}")).await?;
             times.push(begun.elapsed());
         }
         let asked = if node.id == leader { "the leader" } else { "another node" };
-        println!("| one write after the other, at {asked} | {} |", figures(times));
+        println!("| one write after the other, at {asked} | {} |", format_latencies(times));
     }
     Ok(())
 }
@@ -444,7 +447,7 @@ async fn main() -> Result<()> {
         },
         ["apart", takes_ms, clients, seconds] => {
             let takes = Duration::from_millis(takes_ms.parse()?);
-            far_apart(takes, clients.parse()?, Duration::from_secs(seconds.parse()?)).await
+            measure_with_delay(takes, clients.parse()?, Duration::from_secs(seconds.parse()?)).await
         }
         [rounds, ref only @ ..] => {
             let is_wanted =

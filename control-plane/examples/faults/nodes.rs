@@ -38,13 +38,13 @@ impl SmallDisk {
         }
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.0.join("ballast")
     }
 
     fn fill(&self) -> Result<()> {
         let mut ballast =
-            std::fs::File::options().create(true).append(true).open(self.ballast())?;
+            std::fs::File::options().create(true).append(true).open(self.filler_path())?;
         // First in large pieces, then to the last byte.
         for piece in [1024 * 1024, 4096, 1] {
             while ballast.write_all(&vec![1; piece]).is_ok() {}
@@ -70,16 +70,16 @@ impl NodeProcess {
         let disk = with_small_disk.then(|| SmallDisk::new(disk)).transpose()?;
         let root = disk.as_ref().map_or(root, |disk| &disk.0);
         let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let outside = format!("{}:{port}", host(id)).parse()?;
-        links.relay(id, outside, ([127, 0, 0, 1], port).into()).await?;
+        let outside = format!("{}:{port}", loopback_host(id)).parse()?;
+        links.start_relay(id, outside, ([127, 0, 0, 1], port).into()).await?;
         Ok(Self { id, dir: root.join(id.to_string()), port, process: None, disk })
     }
 
     /// Fills the node's disk, including the space that RocksDB has preallocated for its log.
-    pub(crate) fn fill(&self) -> Result<()> {
+    pub(crate) fn fill_disk(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
         disk.fill()?;
-        self.stop()?;
+        self.pause()?;
         for entry in std::fs::read_dir(self.dir.join("raft"))? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "log") {
@@ -88,18 +88,18 @@ impl NodeProcess {
             }
         }
         disk.fill()?;
-        self.go_on()
+        self.resume()
     }
 
     /// Returns true if the node's process has exited.
-    pub(crate) fn has_ended(&mut self) -> Result<bool> {
+    pub(crate) fn has_exited(&mut self) -> Result<bool> {
         Ok(self.process.as_mut().ok_or("it does not run")?.try_wait()?.is_some())
     }
 
-    /// Frees the space that `fill` used.
-    pub(crate) fn clear(&self) -> Result<()> {
+    /// Frees the space that `fill_disk` used.
+    pub(crate) fn free_disk(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
-        Ok(std::fs::remove_file(disk.ballast())?)
+        Ok(std::fs::remove_file(disk.filler_path())?)
     }
 
     /// Returns the URL that clients connect to.
@@ -109,7 +109,7 @@ impl NodeProcess {
 
     /// Returns the address that other nodes connect to.
     pub(crate) fn address(&self) -> String {
-        format!("{}:{}", host(self.id), self.port)
+        format!("{}:{}", loopback_host(self.id), self.port)
     }
 
     pub(crate) fn start(&mut self, links: &SimulatedNetwork, durability: Durability) -> Result<()> {
@@ -123,13 +123,13 @@ impl NodeProcess {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()?;
-        links.runs(self.id, process.id());
+        links.register_process(self.id, process.id());
         self.process = Some(process);
         Ok(())
     }
 
     /// Pauses the process with SIGSTOP, and waits until all its threads have stopped.
-    pub(crate) fn stop(&self) -> Result<()> {
+    pub(crate) fn pause(&self) -> Result<()> {
         let process = self.pid()?;
         kill_process(process, Signal::STOP)?;
         waitid(
@@ -139,7 +139,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    pub(crate) fn go_on(&self) -> Result<()> {
+    pub(crate) fn resume(&self) -> Result<()> {
         Ok(kill_process(self.pid()?, Signal::CONT)?)
     }
 
@@ -163,7 +163,7 @@ impl Drop for NodeProcess {
 }
 
 /// Returns the node's own loopback address, on which its relay listens.
-fn host(id: u64) -> String {
+fn loopback_host(id: u64) -> String {
     format!("127.0.1.{id}")
 }
 
@@ -182,7 +182,7 @@ pub(crate) async fn serve(id: u64, port: u16, durability: Durability, dir: PathB
         std::process::exit(0);
     });
     let own = ControlPlaneConfig::loopback(dir, port);
-    let host_names = std::iter::once(host(id)).chain(own.host_names).collect();
+    let host_names = std::iter::once(loopback_host(id)).chain(own.host_names).collect();
     let ports = ControlPlanePorts { durability, ..ControlPlanePorts::standard() };
     start(ControlPlaneConfig { host_names, ..own }, ports).await?.wait().await;
     Ok(())

@@ -39,11 +39,11 @@ impl SimulatedNetwork {
         Self { cut: watch::Sender::new(BlockedLinks::new()), processes: Arc::default(), takes }
     }
 
-    pub(crate) fn set(&self, cut: impl IntoIterator<Item = (u64, u64)>) {
+    pub(crate) fn set_cut_links(&self, cut: impl IntoIterator<Item = (u64, u64)>) {
         self.cut.send_replace(cut.into_iter().collect());
     }
 
-    pub(crate) fn runs(&self, node: u64, process: u32) {
+    pub(crate) fn register_process(&self, node: u64, process: u32) {
         let mut processes = self.processes.lock();
         processes.retain(|(known, _)| *known != node);
         processes.push((node, process));
@@ -51,7 +51,12 @@ impl SimulatedNetwork {
 
     /// Listens on `from`, where other nodes connect to `node`, and forwards to its real address
     /// `to`.
-    pub(crate) async fn relay(&self, node: u64, from: SocketAddr, to: SocketAddr) -> Result<()> {
+    pub(crate) async fn start_relay(
+        &self,
+        node: u64,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> Result<()> {
         let (listener, links) = (TcpListener::bind(from).await?, self.clone());
         tokio::spawn(async move {
             while let Ok((there, peer)) = listener.accept().await {
@@ -60,7 +65,8 @@ impl SimulatedNetwork {
                     let Ok(here) = TcpStream::connect(to).await else { return };
                     let known = links.clone();
                     let caller =
-                        tokio::task::spawn_blocking(move || known.caller(peer, from)).await;
+                        tokio::task::spawn_blocking(move || known.find_calling_node(peer, from))
+                            .await;
                     // Drop a connection of unknown source, which could not be blocked. The node
                     // will retry.
                     let Ok(Some(caller)) = caller else { return };
@@ -69,8 +75,8 @@ impl SimulatedNetwork {
                         (there.into_split(), here.into_split());
                     // When one direction ends, close the other.
                     tokio::select! {
-                        () = links.pass((caller, node), from_caller, to_node) => {}
-                        () = links.pass((node, caller), from_node, to_caller) => {}
+                        () = links.forward_with_delay((caller, node), from_caller, to_node) => {}
+                        () = links.forward_with_delay((node, caller), from_node, to_caller) => {}
                     }
                 });
             }
@@ -78,7 +84,12 @@ impl SimulatedNetwork {
         Ok(())
     }
 
-    async fn pass(&self, link: (u64, u64), mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+    async fn forward_with_delay(
+        &self,
+        link: (u64, u64),
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+    ) {
         let (on_the_way, mut arriving) = mpsc::channel(CHUNKS_ON_THE_WAY);
         let takes = self.takes;
         let send = async move {
@@ -110,7 +121,7 @@ impl SimulatedNetwork {
 
     /// Returns the node that opened a connection, by finding its socket and the owning process in
     /// `/proc`.
-    fn caller(&self, peer: SocketAddr, at: SocketAddr) -> Option<u64> {
+    fn find_calling_node(&self, peer: SocketAddr, at: SocketAddr) -> Option<u64> {
         let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let port = |address: SocketAddr| format!(":{:04X}", address.port());
         let ends = [port(peer), port(at)];

@@ -13,7 +13,9 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use crate::{ControlPlaneProcess, LoadClient, PRINCIPALS, Result, fill, groups, joining};
+use crate::{
+    ControlPlaneProcess, LoadClient, PRINCIPALS, Result, joining, populate_state, set_groups,
+};
 
 const ROUNDS: u64 = 7;
 /// The number of writes per system and round.
@@ -98,10 +100,10 @@ async fn start_etcd(root: &Path) -> Result<(Vec<EtcdProcess>, Grpc<Channel>)> {
 }
 
 /// Starts three voting control plane nodes. Returns them and a client of the leader.
-async fn start_ours(root: &Path) -> Result<(Vec<ControlPlaneProcess>, LoadClient)> {
+async fn start_control_plane(root: &Path) -> Result<(Vec<ControlPlaneProcess>, LoadClient)> {
     let first = root.join("1");
     let mut planes = vec![ControlPlaneProcess::start(&first, 0)?];
-    let client = fill(&first, &planes[0]).await?.swap_remove(0);
+    let client = populate_state(&first, &planes[0]).await?.swap_remove(0);
     let token = std::fs::read_to_string(first.join("admin.token"))?;
     for name in ["2", "3"] {
         let (dir, port) = (root.join(name), free_port()?);
@@ -119,7 +121,7 @@ fn median<T: PartialOrd + Copy>(mut all: Vec<T>) -> T {
 }
 
 /// Runs one round of writes and returns their median latency, in milliseconds.
-async fn round(number: u64, mut write: impl AsyncFnMut(u64) -> Result<()>) -> Result<f64> {
+async fn measure_round(number: u64, mut write: impl AsyncFnMut(u64) -> Result<()>) -> Result<f64> {
     let mut times = Vec::new();
     for person in number * WRITES..(number + 1) * WRITES {
         let begun = Instant::now();
@@ -129,9 +131,9 @@ async fn round(number: u64, mut write: impl AsyncFnMut(u64) -> Result<()>) -> Re
     Ok(median(times))
 }
 
-pub(crate) async fn compare() -> Result<()> {
+pub(crate) async fn compare_write_latency() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let (planes, mut ours) = start_ours(root.path()).await?;
+    let (planes, mut ours) = start_control_plane(root.path()).await?;
     let (_members, mut etcd) = start_etcd(root.path()).await?;
     println!("| round | etcd, median ms | Writ | to etcd |\n|---|---|---|---|");
     let mut ratios = Vec::new();
@@ -140,9 +142,10 @@ pub(crate) async fn compare() -> Result<()> {
             let (key, value) = (format!("user:p{person}").into(), b"developers,dba".to_vec());
             call(&mut etcd, "/etcdserverpb.KV/Put", EtcdPutRequest { key, value }).await
         };
-        let theirs = round(number, put).await?;
-        let set = async |person| ours.order(groups(person, &["developers", "dba"])).await;
-        let own = round(number, set).await?;
+        let theirs = measure_round(number, put).await?;
+        let set =
+            async |person| ours.submit_command(set_groups(person, &["developers", "dba"])).await;
+        let own = measure_round(number, set).await?;
         println!("| {} | {theirs:.2} | {own:.2} | {:.2} |", number + 1, own / theirs);
         ratios.push(own / theirs);
     }

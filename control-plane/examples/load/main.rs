@@ -85,7 +85,7 @@ impl ControlPlaneProcess {
 
     /// Returns the process's user and system CPU time: fields 14 and 15 of its `stat`, which count
     /// hundredths of a second.
-    fn cpu(&self) -> Result<Duration> {
+    fn cpu_time(&self) -> Result<Duration> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.id()))?;
         let fields = stat.rsplit_once(')').ok_or("a stat line")?.1.split_whitespace();
         let ticks =
@@ -129,24 +129,24 @@ impl LoadClient {
         request
     }
 
-    async fn order(&mut self, order: Order) -> Result<()> {
+    async fn submit_command(&mut self, order: Order) -> Result<()> {
         let request = self.request(v1::Command { command: Some(order) });
         self.admin.submit(request).await?;
         Ok(())
     }
 
-    async fn events(&mut self) -> Result<u64> {
+    async fn last_event(&mut self) -> Result<u64> {
         let request = self.request(v1::Empty {});
         Ok(self.admin.cluster_status(request).await?.into_inner().last_event)
     }
 }
 
-fn groups(person: u64, groups: &[&str]) -> Order {
+fn set_groups(person: u64, groups: &[&str]) -> Order {
     let groups = groups.iter().map(|group| (*group).to_owned()).collect();
     Order::SetGroups(v1::SetGroups { id: format!("user:p{person}"), groups })
 }
 
-fn add(person: u64) -> Order {
+fn add_user(person: u64) -> Order {
     let principal = v1::Principal {
         id: format!("user:p{person}"),
         display_name: format!("Person {person}"),
@@ -157,7 +157,11 @@ fn add(person: u64) -> Order {
 }
 
 /// Submits `order(n)` for every `n` below `count`, spread across the clients.
-async fn each(clients: &[LoadClient], count: u64, order: impl Fn(u64) -> Order) -> Result<()> {
+async fn submit_all(
+    clients: &[LoadClient],
+    count: u64,
+    order: impl Fn(u64) -> Order,
+) -> Result<()> {
     let next = AtomicU64::new(0);
     let (next, order) = (&next, &order);
     let work = clients.iter().cloned().map(|mut client| async move {
@@ -166,7 +170,7 @@ async fn each(clients: &[LoadClient], count: u64, order: impl Fn(u64) -> Order) 
             if number >= count {
                 return Result::Ok(());
             }
-            client.order(order(number)).await?;
+            client.submit_command(order(number)).await?;
         }
     });
     try_join_all(work).await.map(drop)
@@ -174,7 +178,7 @@ async fn each(clients: &[LoadClient], count: u64, order: impl Fn(u64) -> Order) 
 
 /// Adds a database, enrols an edge and reports the database's classified columns. Returns the
 /// edge's client.
-async fn fill_edge(
+async fn populate_edge(
     dir: &Path,
     url: &str,
     client: &mut LoadClient,
@@ -187,7 +191,9 @@ async fn fill_edge(
         logins: None,
     };
     client
-        .order(Order::AddEnvironment(v1::AddEnvironment { environment: Some(environment) }))
+        .submit_command(Order::AddEnvironment(v1::AddEnvironment {
+            environment: Some(environment),
+        }))
         .await?;
     let database = v1::Database {
         name: "shop".into(),
@@ -199,7 +205,7 @@ async fn fill_edge(
         tls: v1::UpstreamTls::Disable.into(),
         ..v1::Database::default()
     };
-    client.order(Order::AddDatabase(v1::AddDatabase { database: Some(database) })).await?;
+    client.submit_command(Order::AddDatabase(v1::AddDatabase { database: Some(database) })).await?;
     let request = client.request(v1::IssueJoinTokenRequest {
         kind: v1::NodeKind::Edge.into(),
         environment: "prod".into(),
@@ -234,7 +240,7 @@ async fn fill_edge(
     Ok(edge)
 }
 
-async fn fill_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()> {
+async fn populate_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()> {
     for number in 0..ENDED + WAITING {
         let key = format!("st-{number}");
         let ticket = edge.request_approval(v1::ApprovalRequest {
@@ -269,17 +275,17 @@ async fn measure(
     order: impl Fn(u64) -> Order,
 ) -> Result<()> {
     let (mut observer, number) = (clients[0].clone(), AtomicU64::new(0));
-    let (events, cpu, begun) = (observer.events().await?, plane.cpu()?, Instant::now());
+    let (events, cpu, begun) = (observer.last_event().await?, plane.cpu_time()?, Instant::now());
     let (number, order) = (&number, &order);
     let work = clients.iter().cloned().map(|mut client| async move {
         while begun.elapsed() < MEASURED {
-            client.order(order(number.fetch_add(1, Ordering::Relaxed))).await?;
+            client.submit_command(order(number.fetch_add(1, Ordering::Relaxed))).await?;
         }
         Result::Ok(())
     });
     try_join_all(work).await?;
-    let (took, cpu) = (begun.elapsed().as_secs_f64(), plane.cpu()? - cpu);
-    let events = (observer.events().await? - events) as f64;
+    let (took, cpu) = (begun.elapsed().as_secs_f64(), plane.cpu_time()? - cpu);
+    let events = (observer.last_event().await? - events) as f64;
     let each = cpu.as_secs_f64() * 1_000.0 / events;
     println!("| {name}, {} clients | {:.0} | {each:.2} |", clients.len(), events / took);
     Ok(())
@@ -287,7 +293,7 @@ async fn measure(
 
 /// Grows the log of a stopped control plane to `LONG_LOG_EVENTS` events, by writing through its
 /// Raft log.
-async fn lengthen(dir: &Path) -> Result<()> {
+async fn grow_log(dir: &Path) -> Result<()> {
     let store = Arc::new(RaftStore::open(&dir.join("raft"), Durability::Synced)?);
     let machine = EventStateMachine::open(Arc::clone(&store))?;
     let state = machine.watch();
@@ -315,12 +321,12 @@ async fn lengthen(dir: &Path) -> Result<()> {
 }
 
 /// Fills a new control plane with a large state, and returns the clients.
-async fn fill(dir: &Path, plane: &ControlPlaneProcess) -> Result<Vec<LoadClient>> {
+async fn populate_state(dir: &Path, plane: &ControlPlaneProcess) -> Result<Vec<LoadClient>> {
     let clients: Vec<LoadClient> =
         (0..CLIENTS).map(|_| LoadClient::new(dir, &plane.url)).collect::<Result<_>>()?;
-    each(&clients, PRINCIPALS, add).await?;
-    let mut edge = fill_edge(dir, &plane.url, &mut clients[0].clone()).await?;
-    fill_approvals(&mut edge).await?;
+    submit_all(&clients, PRINCIPALS, add_user).await?;
+    let mut edge = populate_edge(dir, &plane.url, &mut clients[0].clone()).await?;
+    populate_approvals(&mut edge).await?;
     Ok(clients)
 }
 
@@ -328,22 +334,22 @@ async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let plane = ControlPlaneProcess::start(dir, 0)?;
-    let clients = fill(dir, &plane).await?;
+    let clients = populate_state(dir, &plane).await?;
     println!("| commands | events a second | ms of CPU an event |\n|---|---|---|");
     let change = |number: u64| match number / PRINCIPALS % 2 {
-        0 => groups(number % PRINCIPALS, &["developers", "dba"]),
-        _ => groups(number % PRINCIPALS, &["developers"]),
+        0 => set_groups(number % PRINCIPALS, &["developers", "dba"]),
+        _ => set_groups(number % PRINCIPALS, &["developers"]),
     };
-    let auditor = |number: u64| groups(number % PRINCIPALS, &["auditors"]);
+    let auditor = |number: u64| set_groups(number % PRINCIPALS, &["auditors"]);
     measure("groups of people", &plane, &clients[..1], auditor).await?;
     measure("groups of people", &plane, &clients, change).await?;
-    measure("new people", &plane, &clients, |number| add(PRINCIPALS + number)).await?;
-    let cpu = plane.cpu()?;
+    measure("new people", &plane, &clients, |number| add_user(PRINCIPALS + number)).await?;
+    let cpu = plane.cpu_time()?;
     tokio::time::sleep(MEASURED).await;
-    let idle = (plane.cpu()? - cpu).as_secs_f64() / MEASURED.as_secs_f64();
+    let idle = (plane.cpu_time()? - cpu).as_secs_f64() / MEASURED.as_secs_f64();
     println!("\nIdle: {:.1} % of a processor.", idle * 100.0);
     plane.stop()?;
-    lengthen(dir).await?;
+    grow_log(dir).await?;
     for start in ["the first", "the second"] {
         let plane = ControlPlaneProcess::start(dir, 0)?;
         println!(
@@ -360,7 +366,7 @@ async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", dir, port] => serve(Path::new(dir), port.parse()?).await,
-        ["etcd"] => etcd::compare().await,
+        ["etcd"] => etcd::compare_write_latency().await,
         [] => run().await,
         _ => Err("usage: load [etcd]".into()),
     }

@@ -14,7 +14,7 @@ use writ_control_plane::raft::{SnapshotRef, Types};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SingleNodeNetwork;
 
-fn nobody() -> Unreachable<Types> {
+fn no_peers_error() -> Unreachable<Types> {
     Unreachable::new(&AnyError::error("this cluster has one node"))
 }
 
@@ -34,7 +34,7 @@ impl RaftNetworkV2<Types> for SingleNodeNetwork {
         _rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peers_error()))
     }
 
     async fn vote(
@@ -42,7 +42,7 @@ impl RaftNetworkV2<Types> for SingleNodeNetwork {
         _rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peers_error()))
     }
 
     async fn full_snapshot(
@@ -52,6 +52,6 @@ impl RaftNetworkV2<Types> for SingleNodeNetwork {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        Err(StreamingError::Unreachable(nobody()))
+        Err(StreamingError::Unreachable(no_peers_error()))
     }
 }

@@ -10,7 +10,7 @@ use writ_node::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
 use crate::leader::LeaderHandle;
 
 /// Returns the bearer token of a request.
-pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
+pub(crate) fn bearer_token(metadata: &MetadataMap) -> Result<&str, Status> {
     let header = metadata.get("authorization").and_then(|value| value.to_str().ok());
     header.and_then(|value| value.strip_prefix("Bearer ")).map(str::trim).ok_or_else(|| {
         Status::unauthenticated("send a token as `authorization: Bearer …`; see `writ login`")
@@ -21,7 +21,7 @@ pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
 pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bool {
     let provider =
         |token: &str| state.credentials.federation.scim_provider(EventHash::of(token.as_bytes()));
-    bearer(metadata).is_ok_and(|token| provider(token).is_some())
+    bearer_token(metadata).is_ok_and(|token| provider(token).is_some())
 }
 
 /// A caller that has been authenticated by a token for the control plane.
@@ -34,12 +34,12 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Verifies the bearer token of a request. It must be a token for the control plane.
-    pub(super) fn of(
+    pub(super) fn authenticate(
         metadata: &MetadataMap,
         state: &ControlState,
         leader: &LeaderHandle,
     ) -> Result<Self, Status> {
-        let caller = Self::including_delegated(metadata, state, leader)?;
+        let caller = Self::authenticate_any_token(metadata, state, leader)?;
         if caller.delegation().is_none() {
             return Ok(caller);
         }
@@ -49,14 +49,14 @@ impl Caller {
         )))
     }
 
-    /// Like [`Self::of`], but also accepts a delegation's token, which is for edges. C6: an edge
+    /// Like [`Self::authenticate`], but also accepts a delegation's token, which is for edges. C6: an edge
     /// could replay it, so the call must reveal nothing that the edge does not know.
-    pub(super) fn including_delegated(
+    pub(super) fn authenticate_any_token(
         metadata: &MetadataMap,
         state: &ControlState,
         leader: &LeaderHandle,
     ) -> Result<Self, Status> {
-        let text = bearer(metadata)?;
+        let text = bearer_token(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
         let verify = |asked| verifier.verify_known(text, asked, leader.now(), leader.signatures());
         let own = verify(&Audience::ControlPlane);
@@ -83,7 +83,7 @@ impl Caller {
         self.token.principal()
     }
 
-    pub(crate) fn name(&self) -> ActorName {
+    pub(crate) fn actor_name(&self) -> ActorName {
         ActorName::Principal(self.id().clone())
     }
 
@@ -92,12 +92,12 @@ impl Caller {
     }
 
     /// Returns true if the caller's token may be used to learn about `environment`.
-    pub(crate) fn reaches(&self, environment: &EnvironmentName) -> bool {
+    pub(crate) fn can_see_environment(&self, environment: &EnvironmentName) -> bool {
         !matches!(self.token.audience(), Audience::Edge(own) if own != environment)
     }
 
     /// Returns the id of the caller's login, if it is a federated one.
-    pub(crate) fn login(&self) -> Option<&str> {
+    pub(crate) fn login_id(&self) -> Option<&str> {
         self.authentication().map(|_| self.token.id())
     }
 
@@ -124,7 +124,11 @@ impl Caller {
     }
 
     /// Checks that the caller's token is still valid in `state` at `now`.
-    pub(crate) fn still(&self, state: &ControlState, now: Timestamp) -> Result<(), Status> {
+    pub(crate) fn check_still_valid(
+        &self,
+        state: &ControlState,
+        now: Timestamp,
+    ) -> Result<(), Status> {
         let is_trusted = state.token_keys.iter().any(|key| key.id == self.key_id);
         let holds =
             if is_trusted { self.token.holds(state, now) } else { Err(TokenError::Signature) };
@@ -132,7 +136,7 @@ impl Caller {
     }
 }
 
-pub(crate) fn is_member(
+pub(crate) fn require_member(
     state: &ControlState,
     id: &PrincipalId,
     groups: &[&str],

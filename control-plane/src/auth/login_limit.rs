@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_affects_one_method_of_one_network_for_a_while() {
+    fn login_rate_limit_is_per_method_and_network_and_refills() {
         let (limit, start) = (LoginCallLimit::default(), Instant::now());
         let admits = |method: &str, client: &str, seconds| {
             let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))

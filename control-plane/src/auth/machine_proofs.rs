@@ -7,8 +7,8 @@ use writ_model::{PrincipalId, Timestamp};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
 
-use crate::auth::caller::bearer;
-use crate::pki::key_files::known_token_key;
+use crate::auth::caller::bearer_token;
+use crate::pki::key_files::load_token_key;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::start_error::StartError;
 
@@ -22,33 +22,33 @@ pub fn machine_proof(
     invited: &PrincipalId,
     now: Timestamp,
 ) -> Result<String, StartError> {
-    proof(data_dir, ProofPurpose::ControlPlaneMachine, invited, now)
+    sign_proof(data_dir, ProofPurpose::ControlPlaneMachine, invited, now)
 }
 
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
 /// who can read the keys could read the log anyway.
 pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    proof(data_dir, ProofPurpose::Backup, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::Backup, &BACKUP.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
 /// the keys, which the caller could copy anyway.
 pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    proof(data_dir, ProofPurpose::NodeInvitation, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::NodeInvitation, &BACKUP.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes turning off the two-administrator rule.
 pub fn recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    proof(data_dir, ProofPurpose::Recovery, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::Recovery, &BACKUP.parse()?, now)
 }
 
-fn proof(
+fn sign_proof(
     data_dir: &Path,
     purpose: ProofPurpose,
     subject: &PrincipalId,
     now: Timestamp,
 ) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
+    let key = load_token_key(&data_dir.join("keys"))?;
     Ok(key_proof::make(purpose, subject, now, &key.id, key.pkcs8.expose())?)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn verify(
     now: Timestamp,
 ) -> Option<PrincipalId> {
     key_proof::verified_subject(
-        bearer(metadata).ok()?,
+        bearer_token(metadata).ok()?,
         purpose,
         &[keys.get().current.token.token_key()],
         now,

@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 use writ_control_core::{GROUP_ADMINS, NodeKind};
 use writ_model::PrincipalId;
 
-use crate::auth::caller::{Caller, has_scim_token, is_member};
+use crate::auth::caller::{Caller, has_scim_token, require_member};
 use crate::auth::nodes::CallingNode;
 use crate::leader::LeaderHandle;
 use crate::operations::{Credential, Operation, SizeLimit};
@@ -47,7 +47,7 @@ pub(crate) fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 }
 
 /// Like [`caller`], for an edge or a lake.
-pub(crate) fn node<T>(request: &Request<T>) -> Result<CallingNode, Status> {
+pub(crate) fn calling_node<T>(request: &Request<T>) -> Result<CallingNode, Status> {
     match request.extensions().get() {
         Some(RequestSender::Node(node)) => Ok(CallingNode::clone(node)),
         _ => Err(Status::unauthenticated("this call requires a node certificate")),
@@ -71,7 +71,7 @@ impl Authenticator {
         let (state, metadata, certificate) =
             (self.leader.state(), &presented.metadata, presented.certificate.as_ref());
         let principal = |caller| RequestSender::Principal(Box::new(caller));
-        let token = || Caller::of(metadata, &state, &self.leader).map(principal);
+        let token = || Caller::authenticate(metadata, &state, &self.leader).map(principal);
         let machine = |purpose| {
             machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now())
                 .map(RequestSender::Machine)
@@ -79,19 +79,19 @@ impl Authenticator {
         match operation.credential {
             Credential::Public | Credential::InMessage => Ok(RequestSender::Anonymous),
             Credential::Token => token(),
-            Credential::TokenOrDelegation => Caller::including_delegated(metadata, &state, &self.leader).map(principal),
+            Credential::TokenOrDelegation => Caller::authenticate_any_token(metadata, &state, &self.leader).map(principal),
             Credential::ScimToken if has_scim_token(metadata, &state) => Ok(RequestSender::IdentityProvider),
             Credential::ScimToken => Err(Status::unauthenticated("the SCIM token is missing or not valid")),
             Credential::Machine(purpose) => machine(purpose).ok_or_else(|| {
                 Status::permission_denied("this call gives access to all keys; run `writ cluster backup` or `writ cluster invite` on a machine of the control plane")
             }),
             Credential::TokenOrMachine(purpose) => machine(purpose).map_or_else(token, Ok),
-            Credential::Node => Ok(RequestSender::Node(Box::new(CallingNode::of(certificate, &state)?))),
-            Credential::Edge => match CallingNode::of(certificate, &state)? {
+            Credential::Node => Ok(RequestSender::Node(Box::new(CallingNode::from_certificate(certificate, &state)?))),
+            Credential::Edge => match CallingNode::from_certificate(certificate, &state)? {
                 edge if edge.enrolled.kind == NodeKind::Edge => Ok(RequestSender::Node(Box::new(edge))),
                 CallingNode { name, .. } => Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call"))),
             },
-            Credential::ControlNode => match certificate.and_then(CertificateSubject::of) {
+            Credential::ControlNode => match certificate.and_then(CertificateSubject::from_certificate) {
                 Some(CertificateSubject::ControlPlane(_)) => Ok(RequestSender::ControlNode),
                 _ => Err(Status::permission_denied("only control plane nodes may make this call")),
             },
@@ -106,16 +106,16 @@ impl Authenticator {
     ) -> Result<RequestSender, Status> {
         let sender = self.authenticate(operation, presented);
         if let (Err(refusal), Credential::ScimToken) = (&sender, operation.credential) {
-            self.leader.note_outside_refusal("provision".to_owned(), refusal.message()).await;
+            self.leader.record_anonymous_refusal("provision".to_owned(), refusal.message()).await;
         }
         if let (Ok(RequestSender::Principal(caller)), Some(groups)) = (&sender, operation.groups)
-            && let Err(refusal) = is_member(&self.leader.state(), caller.id(), groups)
+            && let Err(refusal) = require_member(&self.leader.state(), caller.id(), groups)
         {
             if operation.routes.iter().all(|route| route.verb != "GET") {
                 self.leader
-                    .note_refused(
+                    .record_refusal(
                         caller.id(),
-                        words(operation.method),
+                        method_to_words(operation.method),
                         refusal.message().to_owned(),
                     )
                     .await;
@@ -145,7 +145,7 @@ impl Authenticator {
             // Otherwise an expired token would be reported as a message that is too large.
             Err(refusal)
                 if operation.credential == Credential::Token
-                    && self.leader.standing().borrow().leads() =>
+                    && self.leader.cluster_view().borrow().is_leader() =>
             {
                 Err(refusal)
             }
@@ -155,7 +155,7 @@ impl Authenticator {
 }
 
 /// Turns `RotateKeys` into `rotate keys`.
-fn words(method: &str) -> String {
+fn method_to_words(method: &str) -> String {
     let spaced = method
         .chars()
         .flat_map(|c| c.is_uppercase().then_some(' ').into_iter().chain(c.to_lowercase()));

@@ -7,7 +7,7 @@ use writ_model::EdgeId;
 use writ_node::peer;
 
 use crate::convert::invalid;
-use crate::fleet::not_enrolled;
+use crate::fleet::not_enrolled_error;
 use crate::pki::ca::CertificateSubject;
 
 /// An enrolled edge or lake that has presented its certificate.
@@ -21,7 +21,7 @@ pub(crate) struct CallingNode {
 
 impl CallingNode {
     /// Identifies the holder of a certificate that TLS has verified, and checks that it is still enrolled.
-    pub(crate) fn of(
+    pub(crate) fn from_certificate(
         certificate: Option<&CertificateDer<'static>>,
         state: &ControlState,
     ) -> Result<Self, Status> {
@@ -30,7 +30,9 @@ impl CallingNode {
                 "this call requires a node certificate; enrol with a join token first",
             )
         })?;
-        let Some(CertificateSubject::Node(kind, name)) = CertificateSubject::of(certificate) else {
+        let Some(CertificateSubject::Node(kind, name)) =
+            CertificateSubject::from_certificate(certificate)
+        else {
             return Err(Status::unauthenticated(
                 "the certificate does not belong to an edge or a lake",
             ));
@@ -41,7 +43,7 @@ impl CallingNode {
             Some(node) if node.kind == kind && node.is_held_by(&key) => {
                 Ok(Self { name, key, enrolled: node.clone() })
             }
-            _ => Err(not_enrolled(state, &name, &key)),
+            _ => Err(not_enrolled_error(state, &name, &key)),
         }
     }
 }

@@ -77,13 +77,13 @@ pub(crate) struct RecoveryPublicKey([u8; KEY_BYTES]);
 
 impl RecoveryPublicKey {
     /// Parses the hex form in which the key is stored.
-    pub(crate) fn read(text: &str) -> Option<Self> {
+    pub(crate) fn from_hex(text: &str) -> Option<Self> {
         let mut bytes = [0; KEY_BYTES];
         hex::decode_to_slice(text.trim_ascii(), &mut bytes).ok()?;
         Some(Self(bytes))
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn to_hex(&self) -> String {
         hex::encode(self.0)
     }
 
@@ -120,10 +120,10 @@ impl RecoveryKey {
     pub(crate) fn generate() -> Result<Self, SealError> {
         let made = DH_KEM_X25519_HKDF_SHA256_AES_256.generate_key_pair();
         let (_, secret) = made.map_err(|_| SealError::Seal)?;
-        Self::of(secret).ok_or(SealError::Seal)
+        Self::from_secret(secret).ok_or(SealError::Seal)
     }
 
-    fn of(secret: HpkePrivateKey) -> Option<Self> {
+    fn from_secret(secret: HpkePrivateKey) -> Option<Self> {
         let key = PrivateKey::from_private_key(&X25519, secret.secret_bytes()).ok()?;
         let public = key.compute_public_key().ok()?;
         let recipient = RecoveryPublicKey(public.as_ref().try_into().ok()?);
@@ -150,7 +150,7 @@ impl FromStr for RecoveryKey {
         let parts = text.trim().strip_prefix(KEY_PREFIX).and_then(|rest| rest.split_once('-'));
         let (name, secret) = parts.ok_or(InvalidRecoveryKey)?;
         let secret = hex::decode(secret).map_err(|_| InvalidRecoveryKey)?;
-        let key = Self::of(HpkePrivateKey::from(secret)).ok_or(InvalidRecoveryKey)?;
+        let key = Self::from_secret(HpkePrivateKey::from(secret)).ok_or(InvalidRecoveryKey)?;
         // The name acts as a checksum, which distinguishes a typo from the key of another backup.
         if hex::encode(key.recipient.name().0) == name { Ok(key) } else { Err(InvalidRecoveryKey) }
     }
@@ -173,7 +173,7 @@ impl<W: Write> PartSealer<W> {
         Ok(Self { out, sealer })
     }
 
-    pub(crate) fn put(&mut self, part: &impl Message) -> Result<(), SealError> {
+    pub(crate) fn write_part(&mut self, part: &impl Message) -> Result<(), SealError> {
         let sealed = self.sealer.seal(&[], &part.encode_to_vec()).map_err(|_| SealError::Seal)?;
         let length = u32::try_from(sealed.len()).ok().filter(|length| *length <= PART_BYTES_MAX);
         self.out.write_all(&length.ok_or(SealError::Seal)?.to_be_bytes())?;
@@ -192,7 +192,7 @@ pub(crate) struct PartOpener<R> {
     opener: Box<dyn HpkeOpener>,
 }
 
-fn cut_off(error: io::Error) -> SealError {
+fn map_read_error(error: io::Error) -> SealError {
     match error.kind() {
         ErrorKind::UnexpectedEof => SealError::CutOff,
         _ => SealError::Io(error),
@@ -216,15 +216,15 @@ impl<R: Read> PartOpener<R> {
             return Err(SealError::OtherKey { needed, given });
         }
         let mut secret = vec![0; KEY_BYTES];
-        file.read_exact(&mut secret).map_err(cut_off)?;
+        file.read_exact(&mut secret).map_err(map_read_error)?;
         let suite = DH_KEM_X25519_HKDF_SHA256_AES_256;
         let opener = suite.setup_opener(&EncapsulatedSecret(secret), &prefix, &key.secret);
         Ok(Self { file, opener: opener.map_err(|_| SealError::Altered)? })
     }
 
-    pub(crate) fn part<M: Message + Default>(&mut self) -> Result<M, SealError> {
+    pub(crate) fn read_part<M: Message + Default>(&mut self) -> Result<M, SealError> {
         let mut length = [0; 4];
-        self.file.read_exact(&mut length).map_err(cut_off)?;
+        self.file.read_exact(&mut length).map_err(map_read_error)?;
         let length = u32::from_be_bytes(length);
         if length > PART_BYTES_MAX {
             return Err(SealError::Altered);
@@ -240,7 +240,7 @@ impl<R: Read> PartOpener<R> {
     }
 
     /// Checks that no data follows the last part that was read.
-    pub(crate) fn end(mut self) -> Result<(), SealError> {
+    pub(crate) fn expect_eof(mut self) -> Result<(), SealError> {
         match self.file.read(&mut [0])? {
             0 => Ok(()),
             _ => Err(SealError::Altered),
@@ -252,60 +252,67 @@ impl<R: Read> PartOpener<R> {
 mod tests {
     use super::*;
 
-    fn sealed(key: &RecoveryKey, parts: &[&str]) -> Vec<u8> {
+    fn encrypt_parts(key: &RecoveryKey, parts: &[&str]) -> Vec<u8> {
         let mut file = Vec::new();
         let mut sealer = PartSealer::new(&mut file, &key.recipient()).expect("begun");
-        parts.iter().for_each(|part| sealer.put(&part.to_string()).expect("sealed"));
+        parts.iter().for_each(|part| sealer.write_part(&part.to_string()).expect("sealed"));
         file
     }
 
-    fn opened(key: &RecoveryKey, file: &[u8], parts: usize) -> Result<Vec<String>, SealError> {
+    fn decrypt_parts(
+        key: &RecoveryKey,
+        file: &[u8],
+        parts: usize,
+    ) -> Result<Vec<String>, SealError> {
         let mut opener = PartOpener::new(file, key)?;
-        let opened = (0..parts).map(|_| opener.part()).collect::<Result<_, _>>()?;
-        opener.end().map(|()| opened)
+        let opened = (0..parts).map(|_| opener.read_part()).collect::<Result<_, _>>()?;
+        opener.expect_eof().map(|()| opened)
     }
 
     #[test]
-    fn any_altered_byte_is_found_and_any_that_is_missing() {
+    fn altered_truncated_or_extended_backup_is_rejected() {
         let key = RecoveryKey::generate().expect("a key");
-        let file = sealed(&key, &["what is secret", "", "and more"]);
-        let parts = opened(&key, &file, 3).expect("control: it opens");
+        let file = encrypt_parts(&key, &["what is secret", "", "and more"]);
+        let parts = decrypt_parts(&key, &file, 3).expect("control: it opens");
         assert_eq!(parts, ["what is secret", "", "and more"]);
         assert!(!file.windows(6).any(|bytes| bytes == b"secret"));
         for place in 0..file.len() {
             for bit in [1, 0x80] {
                 let mut altered = file.clone();
                 altered[place] ^= bit;
-                assert!(opened(&key, &altered, 3).is_err(), "byte {place}, bit {bit}");
+                assert!(decrypt_parts(&key, &altered, 3).is_err(), "byte {place}, bit {bit}");
             }
-            let cut = opened(&key, &file[..place], 3).expect_err("cut");
+            let cut = decrypt_parts(&key, &file[..place], 3).expect_err("cut");
             let expected =
                 if place < MAGIC.len() { "not a control plane backup" } else { "truncated" };
             assert!(cut.to_string().contains(expected), "cut at {place}: {cut}");
         }
         let longer = [&file[..], &[0]].concat();
-        assert!(matches!(opened(&key, &longer, 3), Err(SealError::Altered)));
+        assert!(matches!(decrypt_parts(&key, &longer, 3), Err(SealError::Altered)));
     }
 
     #[test]
-    fn parts_do_not_change_places() {
+    fn reordered_or_duplicated_backup_parts_are_rejected() {
         let key = RecoveryKey::generate().expect("a key");
-        let file = sealed(&key, &["one", "two"]);
+        let file = encrypt_parts(&key, &["one", "two"]);
         let (head, parts) = file.split_at(PREFIX_BYTES + KEY_BYTES);
         let (one, two) = parts.split_at(parts.len() / 2);
-        assert!(opened(&key, &[head, one, two].concat(), 2).is_ok(), "control: of the same length");
+        assert!(
+            decrypt_parts(&key, &[head, one, two].concat(), 2).is_ok(),
+            "control: of the same length"
+        );
         for parts in [[two, one], [one, one], [two, two]] {
             let file = [head, parts[0], parts[1]].concat();
-            assert!(matches!(opened(&key, &file, 2), Err(SealError::Altered)));
+            assert!(matches!(decrypt_parts(&key, &file, 2), Err(SealError::Altered)));
         }
     }
 
     #[test]
-    fn a_backup_says_which_key_or_version_it_takes() {
+    fn opening_a_backup_reports_a_wrong_key_or_a_newer_format() {
         let (key, other) = (RecoveryKey::generate(), RecoveryKey::generate());
         let (key, other) = (key.expect("a key"), other.expect("a key"));
-        let mut file = sealed(&key, &["one"]);
-        let refused = opened(&other, &file, 1).expect_err("another key").to_string();
+        let mut file = encrypt_parts(&key, &["one"]);
+        let refused = decrypt_parts(&other, &file, 1).expect_err("another key").to_string();
         for key in [&key, &other] {
             assert!(refused.contains(&key.recipient().name().to_string()), "{refused}");
             assert!(
@@ -313,11 +320,11 @@ mod tests {
             );
         }
         file[MAGIC.len()] = FORMAT + 1;
-        assert!(matches!(opened(&key, &file, 1), Err(SealError::Newer)));
+        assert!(matches!(decrypt_parts(&key, &file, 1), Err(SealError::Newer)));
     }
 
     #[test]
-    fn a_recovery_key_is_read_as_it_was_shown_and_a_slip_is_noticed() {
+    fn recovery_key_text_round_trips_and_typos_are_rejected() {
         let key = RecoveryKey::generate().expect("a key");
         let text = key.expose();
         let read: RecoveryKey = format!(" {text}\n").parse().expect("read");

@@ -96,7 +96,7 @@ struct LakeEventReader {
 }
 
 impl LakeEventReader {
-    async fn ask(
+    async fn open_stream(
         logs: &mut ControlLogServiceClient<Channel>,
         source: &str,
         end: LogEnd,
@@ -107,13 +107,13 @@ impl LakeEventReader {
         let mut replies = logs.read_back(request).await?.into_inner();
         let first = replies.next().await.transpose()?;
         let head =
-            first.and_then(|reply| log_head::proven(&reply.head?, &keys.get().current.config));
+            first.and_then(|reply| log_head::verify(&reply.head?, &keys.get().current.config));
         Ok(Self { end, head: head.unwrap_or_default(), replies })
     }
 
     /// Returns the next proven events in their stored form. The result is empty when there are no
     /// more.
-    async fn next(&mut self) -> Result<Vec<String>, RecoveryStop> {
+    async fn next_proven_events(&mut self) -> Result<Vec<String>, RecoveryStop> {
         while self.end.links.seq() < self.head.0 {
             let reply = tokio::time::timeout(ANSWER_TIMEOUT, self.replies.next()).await;
             let reply =
@@ -122,24 +122,27 @@ impl LakeEventReader {
                 || RecoveryStop::Lake("the lake has fewer events than it acknowledged".to_owned());
             let records = reply.ok_or_else(lost)??.records;
             if !records.is_empty() {
-                return records.iter().map_while(|record| self.event(record).transpose()).collect();
+                return records
+                    .iter()
+                    .map_while(|record| self.proven_event(record).transpose())
+                    .collect();
             }
         }
         Ok(Vec::new())
     }
 
     /// Returns true if the stream's first event continues this log, whether or not it is proven.
-    async fn goes_on(&mut self) -> Result<bool, RecoveryStop> {
+    async fn continues_log(&mut self) -> Result<bool, RecoveryStop> {
         while let Some(reply) = self.replies.next().await {
             if let Some(first) = reply?.records.first() {
-                return Ok(following(self.end, first).is_some());
+                return Ok(decode_next_event(self.end, first).is_some());
             }
         }
         Ok(false)
     }
 
     /// Returns true if the unproven events rotate the keys. Their head then has a key that the backup lacks.
-    async fn rotates_keys(&mut self) -> Result<bool, RecoveryStop> {
+    async fn has_key_rotation(&mut self) -> Result<bool, RecoveryStop> {
         let rotates = |it: &v1::FramedRecord| matches!(Record::decode(&it.record), Ok(Record { body: RecordBody::ControlEvent(event), .. }) if event.kind == "keys_rotated");
         while let Some(reply) = self.replies.next().await {
             if reply?.records.iter().any(rotates) {
@@ -151,12 +154,12 @@ impl LakeEventReader {
 
     /// Returns the event in `record` in its stored form, or `None` if it lies beyond the signed
     /// head.
-    fn event(&mut self, record: &v1::FramedRecord) -> Result<Option<String>, RecoveryStop> {
+    fn proven_event(&mut self, record: &v1::FramedRecord) -> Result<Option<String>, RecoveryStop> {
         if self.end.links.seq() >= self.head.0 {
             return Ok(None);
         }
         let (stored, next) =
-            following(self.end, record).ok_or(RecoveryStop::Foreign(record.seq))?;
+            decode_next_event(self.end, record).ok_or(RecoveryStop::Foreign(record.seq))?;
         // The lake is not trusted: the chain must end in the hash that this control plane signed.
         if next.links.seq() == self.head.0 && next.links.hash() != self.head.1 {
             return Err(RecoveryStop::Foreign(record.seq));
@@ -168,7 +171,7 @@ impl LakeEventReader {
 
 /// Returns the stored form of the event in `record` and the new end of the log, if the event
 /// directly follows `end`.
-fn following(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, LogEnd)> {
+fn decode_next_event(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, LogEnd)> {
     let Record { at, body, .. } = Record::decode(&record.record).ok()?;
     let RecordBody::ControlEvent(event) = body else { return None };
     let recorded = RecordedEvent {
@@ -186,17 +189,18 @@ fn following(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, LogEnd)>
 /// Appends the lake's later events of this log to `store`, which ends at `end`. Returns the range
 /// that could not be proven, if any. Fails if the lake does not return the events, or does not
 /// return the newest ones.
-pub(super) async fn take_back(
+pub(super) async fn recover_events(
     store: &RaftStore,
     end: LogEnd,
     nodes: &PeerConnector,
     lake: &LakeEndpoint,
 ) -> Result<Option<UnprovenEvents>, String> {
-    let channel = nodes.lake(&lake.address)?;
+    let channel = nodes.lake_channel(&lake.address)?;
     let mut streams = IngestServiceClient::new(channel.clone());
     let mut logs =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (own, first) = (event_shipper::own_name(lake.node_id), end.links.seq().0.saturating_add(1));
+    let (own, first) =
+        (event_shipper::base_stream_name(lake.node_id), end.links.seq().0.saturating_add(1));
     let (mut unproven, mut doubtful) = (None, None);
     // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
@@ -206,21 +210,23 @@ pub(super) async fn take_back(
         if there < first {
             continue;
         }
-        let mut later = LakeEventReader::ask(&mut logs, &source, end, &nodes.keys).await?;
-        let is_doubtful = later.head.0 < EventSeq(first) && later.goes_on().await?;
+        let mut later = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
+        let is_doubtful = later.head.0 < EventSeq(first) && later.continues_log().await?;
         if is_doubtful
-            && LakeEventReader::ask(&mut logs, &source, end, &nodes.keys)
+            && LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys)
                 .await?
-                .rotates_keys()
+                .has_key_rotation()
                 .await?
         {
             return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
         }
         let mut last = end.links;
         loop {
-            match later.next().await {
+            match later.next_proven_events().await {
                 Ok(events) if events.is_empty() => break,
-                Ok(events) => last = store.put_stored(last, &events).map_err(|e| e.to_string())?,
+                Ok(events) => {
+                    last = store.append_stored_events(last, &events).map_err(|e| e.to_string())?
+                }
                 Err(RecoveryStop::Foreign(event)) if event == first => break,
                 Err(stop) => return Err(stop.into()),
             }

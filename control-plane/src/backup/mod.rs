@@ -19,7 +19,7 @@ mod file_format;
 mod lake_recovery;
 mod restore;
 
-pub use crate::marker_files::{declare_restore, note_backup};
+pub use crate::marker_files::{declare_restore, record_backup};
 pub use file_format::{InvalidRecoveryKey, RecoveryKey, RecoveryKeyName, SealError};
 use file_format::{PartOpener, PartSealer, RecoveryPublicKey};
 pub use lake_recovery::{LakeEndpoint, UnprovenEvents};
@@ -120,36 +120,40 @@ pub(crate) struct KeyFile {
 
 /// Returns all keys under `data_dir`, encrypted to `recipient`, for a node that joins the control
 /// plane.
-pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
-    let recipient = RecoveryPublicKey::read(recipient)
+pub(crate) fn encrypt_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
+    let recipient = RecoveryPublicKey::from_hex(recipient)
         .ok_or("the public key to encrypt the keys to is invalid")?;
     // The new node's backups use the same recovery key.
-    let known = known_recipient(data_dir);
-    let mut keys = key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
+    let known = stored_recovery_key(data_dir);
+    let mut keys =
+        read_key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
     keys.retain(|file| file.name != RECIPIENT || known.is_some());
     let mut sealed = Vec::new();
     let sealer = PartSealer::new(&mut sealed, &recipient);
     let part = BackupPart { keys, ..BackupPart::default() };
-    sealer.and_then(|mut sealer| sealer.put(&part)).map_err(|e| e.to_string())?;
+    sealer.and_then(|mut sealer| sealer.write_part(&part)).map_err(|e| e.to_string())?;
     Ok(sealed)
 }
 
-/// Decrypts the output of [`sealed_keys`] with `key`.
-pub(crate) fn keys_for(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFile>, SealError> {
+/// Decrypts the output of [`encrypt_keys`] with `key`.
+pub(crate) fn decrypt_keys(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFile>, SealError> {
     let mut opener = PartOpener::new(sealed, key)?;
-    let BackupPart { keys, .. } = opener.part()?;
-    opener.end()?;
+    let BackupPart { keys, .. } = opener.read_part()?;
+    opener.expect_eof()?;
     Ok(keys)
 }
 
 /// Reads all key files under `data_dir`, with `recipient` as the public recovery key.
-fn key_files(data_dir: &Path, recipient: &RecoveryPublicKey) -> Result<Vec<KeyFile>, KeysError> {
+fn read_key_files(
+    data_dir: &Path,
+    recipient: &RecoveryPublicKey,
+) -> Result<Vec<KeyFile>, KeysError> {
     let dir = data_dir.join(KEYS);
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| KeysError::File { path, source }
     };
-    let recipient = KeyFile { name: RECIPIENT.to_owned(), bytes: recipient.text().into_bytes() };
+    let recipient = KeyFile { name: RECIPIENT.to_owned(), bytes: recipient.to_hex().into_bytes() };
     let mut files = vec![recipient];
     for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
         let path = entry.map_err(failed(&dir))?.path();
@@ -163,14 +167,14 @@ fn key_files(data_dir: &Path, recipient: &RecoveryPublicKey) -> Result<Vec<KeyFi
 }
 
 /// Returns the public recovery key that earlier backups were encrypted to, if any.
-fn known_recipient(data_dir: &Path) -> Option<RecoveryPublicKey> {
-    RecoveryPublicKey::read(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
+fn stored_recovery_key(data_dir: &Path) -> Option<RecoveryPublicKey> {
+    RecoveryPublicKey::from_hex(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
 }
 
 /// Stores the public half of `key` for future backups. Call this only after the key has been shown
 /// to the operator, or nobody could decrypt them.
-pub fn keep_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
-    write_private(&data_dir.join(KEYS).join(RECIPIENT), key.recipient().text().as_bytes())
+pub fn store_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
+    write_private(&data_dir.join(KEYS).join(RECIPIENT), key.recipient().to_hex().as_bytes())
 }
 
 /// A backup that is being written. Dropping it before it is finished removes the partial file.
@@ -196,35 +200,35 @@ impl BackupWriter {
             return Err(BackupError::Exists(path.to_owned()));
         }
         let failed = |source| BackupError::Backup { path: path.to_owned(), source };
-        let (recipient, recovery_key) = match known_recipient(data_dir).filter(|_| !renewed) {
+        let (recipient, recovery_key) = match stored_recovery_key(data_dir).filter(|_| !renewed) {
             Some(recipient) => (recipient, None),
             None => {
                 let key = RecoveryKey::generate().map_err(failed)?;
                 (key.recipient(), Some(key))
             }
         };
-        let keys = key_files(data_dir, &recipient)?;
+        let keys = read_key_files(data_dir, &recipient)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;
         let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
         let (path, last) = (path.to_owned(), ChainLinks::default());
         let mut backup = Self { path, sealer, recovery_key, last };
-        backup.put(&BackupPart { keys, ..BackupPart::default() })?;
+        backup.write_part(&BackupPart { keys, ..BackupPart::default() })?;
         Ok(backup)
     }
 
-    fn failed(&self, source: impl Into<SealError>) -> BackupError {
+    fn write_error(&self, source: impl Into<SealError>) -> BackupError {
         BackupError::Backup { path: self.path.clone(), source: source.into() }
     }
 
-    fn put(&mut self, part: &BackupPart) -> Result<(), BackupError> {
-        self.sealer.put(part).map_err(|error| self.failed(error))
+    fn write_part(&mut self, part: &BackupPart) -> Result<(), BackupError> {
+        self.sealer.write_part(part).map_err(|error| self.write_error(error))
     }
 
     /// Appends the next events, in their stored form.
-    pub fn add(&mut self, events: Vec<String>) -> Result<(), BackupError> {
-        self.last = following(self.last, &events).map_err(BackupError::Log)?;
-        self.put(&BackupPart { events, ..BackupPart::default() })
+    pub fn append_events(&mut self, events: Vec<String>) -> Result<(), BackupError> {
+        self.last = verify_chain(self.last, &events).map_err(BackupError::Log)?;
+        self.write_part(&BackupPart { events, ..BackupPart::default() })
     }
 
     /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
@@ -234,7 +238,7 @@ impl BackupWriter {
         if got != all {
             return Err(BackupError::Incomplete { got, all });
         }
-        self.put(&BackupPart { end: all, ..BackupPart::default() })?;
+        self.write_part(&BackupPart { end: all, ..BackupPart::default() })?;
         let Self { path, sealer, recovery_key, .. } = self;
         let file = sealer.into_file().into_inner().map_err(io::Error::from);
         match file.and_then(|file| file.replace(&path)) {
@@ -246,7 +250,7 @@ impl BackupWriter {
 
 /// Verifies that `events` are intact and follow `last`. Returns the chain position of the final
 /// event.
-fn following(last: ChainLinks, events: &[String]) -> Result<ChainLinks, String> {
+fn verify_chain(last: ChainLinks, events: &[String]) -> Result<ChainLinks, String> {
     events.iter().try_fold(last, |last, text| {
         let links = ChainLinks::read(text.as_bytes()).map_err(|error| match error {
             EventReadError::Newer(newer) => newer.to_string(),

@@ -14,7 +14,7 @@ use writ_model::{Epoch, EventSeq, Timestamp};
 use writ_node::private_directory;
 
 use super::file_format::PartOpener;
-use super::lake_recovery::{LogEnd, take_back};
+use super::lake_recovery::{LogEnd, recover_events};
 use super::{
     BackupError, BackupPart, KEYS, KeyFile, LakeEndpoint, RecoveryKey, SealError, UnprovenEvents,
 };
@@ -45,7 +45,7 @@ pub struct RestoreSummary {
     /// The epoch after that event.
     pub epoch: Epoch,
     /// The number of events that were written after the backup and recovered from the lake.
-    pub later: u64,
+    pub recovered_events: u64,
     /// Further events in the lake that could not be proven and were not restored.
     pub unproven: Option<UnprovenEvents>,
 }
@@ -55,12 +55,12 @@ pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(MARK).exists()
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     let path = path.to_owned();
     move |source| BackupError::File { path, source }
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_path(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -71,7 +71,7 @@ fn remove(path: &Path) -> io::Result<()> {
 pub(crate) struct ClaimedDataDir {
     dir: PathBuf,
     /// The marker file. It is locked, because two concurrent restores would mix their backups.
-    mark: File,
+    marker: File,
 }
 
 impl ClaimedDataDir {
@@ -80,7 +80,7 @@ impl ClaimedDataDir {
 
     /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
-        private_directory(dir).map_err(failed(dir))?;
+        private_directory(dir).map_err(io_error_at(dir))?;
         let known = [MARK, LOST_AND_FOUND];
         let is_empty = || -> io::Result<bool> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
@@ -88,33 +88,33 @@ impl ClaimedDataDir {
             Ok(names.iter().all(|name| known.iter().any(|known| name == known)))
         };
         let resumes = is_unfinished(dir);
-        if !resumes && !is_empty().map_err(failed(dir))? {
+        if !resumes && !is_empty().map_err(io_error_at(dir))? {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
         let path = dir.join(MARK);
         let mark = OpenOptions::new().write(true).create_new(!resumes).open(&path);
-        let mark = mark.map_err(failed(&path))?;
+        let mark = mark.map_err(io_error_at(&path))?;
         match mark.try_lock() {
             // A restore that has just finished removes its marker before it releases the lock.
             Ok(()) if is_unfinished(dir) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => {
                 return Err(BackupError::InUse(dir.to_owned()));
             }
-            Err(TryLockError::Error(error)) => return Err(failed(&path)(error)),
+            Err(TryLockError::Error(error)) => return Err(io_error_at(&path)(error)),
         }
-        let target = Self { dir: dir.to_owned(), mark };
+        let target = Self { dir: dir.to_owned(), marker: mark };
         if resumes {
             // Discard the files of a restore that was killed.
-            target.clear().map_err(failed(dir))?;
+            target.clear().map_err(io_error_at(dir))?;
         }
-        target.sync().map_err(failed(dir))?;
+        target.sync().map_err(io_error_at(dir))?;
         Ok(target)
     }
 
     fn clear(&self) -> io::Result<()> {
-        member_identity::forget(&self.dir)?;
-        remove(&self.dir.join(LOG))?;
-        remove(&self.dir.join(KEYS))
+        member_identity::remove_identity_file(&self.dir)?;
+        remove_path(&self.dir.join(LOG))?;
+        remove_path(&self.dir.join(KEYS))
     }
 
     /// Makes the directory's entries durable.
@@ -122,9 +122,9 @@ impl ClaimedDataDir {
         File::open(&self.dir)?.sync_all()
     }
 
-    pub(crate) fn put_keys(&self, keys: &[KeyFile]) -> Result<(), BackupError> {
+    pub(crate) fn write_keys(&self, keys: &[KeyFile]) -> Result<(), BackupError> {
         let dir = self.dir.join(KEYS);
-        private_directory(&dir).map_err(failed(&dir))?;
+        private_directory(&dir).map_err(io_error_at(&dir))?;
         for KeyFile { name, bytes } in keys {
             let mut parts = Path::new(name).components();
             let (Some(Component::Normal(name)), None) = (parts.next(), parts.next()) else {
@@ -139,8 +139,8 @@ impl ClaimedDataDir {
     /// Removes the marker, so that a control plane may start in the directory.
     pub(crate) fn finish(self) -> Result<(), BackupError> {
         let path = self.dir.join(MARK);
-        self.sync().and_then(|()| fs::remove_file(&path)).map_err(failed(&path))?;
-        self.sync().map_err(failed(&self.dir))
+        self.sync().and_then(|()| fs::remove_file(&path)).map_err(io_error_at(&path))?;
+        self.sync().map_err(io_error_at(&self.dir))
     }
 }
 
@@ -150,16 +150,16 @@ impl Drop for ClaimedDataDir {
         if is_unfinished(&self.dir) && self.clear().is_ok() {
             let _ = fs::remove_file(self.dir.join(MARK));
         }
-        let _ = self.mark.unlock();
+        let _ = self.marker.unlock();
     }
 }
 
 /// Replays the log as startup would, so that errors surface during the restore.
-fn fold(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
+fn replay_log(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
     let machine =
         EventStateMachine::open(Arc::clone(store)).map_err(|error| match error.kind() {
             ErrorKind::Unsupported => BackupError::TooOld(error),
-            _ => failed(log)(error),
+            _ => io_error_at(log)(error),
         })?;
     let state = Arc::clone(&machine.watch().borrow());
     Ok(state)
@@ -167,7 +167,7 @@ fn fold(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, BackupE
 
 /// Revokes the access in `state` that may have been revoked after the backup, because the later
 /// events are unknown.
-fn go_on(store: &RaftStore, state: &ControlState, now: Timestamp) -> io::Result<()> {
+fn revoke_stale_access(store: &RaftStore, state: &ControlState, now: Timestamp) -> io::Result<()> {
     let submission = Submission {
         actor: ActorName::System,
         at: now.max(state.log.at),
@@ -176,7 +176,7 @@ fn go_on(store: &RaftStore, state: &ControlState, now: Timestamp) -> io::Result<
     let events = decide(state, &submission, &|_| Ok(())).map_err(io::Error::other)?;
     let events = seal(state, &submission, events).map_err(io::Error::other)?;
     let stored: Vec<String> = events.iter().map(|event| event.stored().to_owned()).collect();
-    store.put_stored(store.links(state.last)?.unwrap_or_default(), &stored)?;
+    store.append_stored_events(store.chain_links(state.last)?.unwrap_or_default(), &stored)?;
     store.sync()
 }
 
@@ -192,55 +192,64 @@ pub async fn restore(
     let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
     let file = File::open(path).map_err(|error| refused(error.into()))?;
     let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
-    let BackupPart { keys, .. } = backup.part().map_err(refused)?;
+    let BackupPart { keys, .. } = backup.read_part().map_err(refused)?;
     let target = ClaimedDataDir::claim(data_dir)?;
-    target.put_keys(&keys)?;
+    target.write_keys(&keys)?;
     let log = data_dir.join(LOG);
     let store = Arc::new(RaftStore::open(&log, Durability::Synced)?);
     let mut last = ChainLinks::default();
     loop {
-        let BackupPart { events, end, .. } = backup.part().map_err(refused)?;
-        last = store.put_stored(last, &events).map_err(failed(&log))?;
+        let BackupPart { events, end, .. } = backup.read_part().map_err(refused)?;
+        last = store.append_stored_events(last, &events).map_err(io_error_at(&log))?;
         if end > 0 {
             let is_whole = end == last.seq().0;
             backup
-                .end()
+                .expect_eof()
                 .and(if is_whole { Ok(()) } else { Err(SealError::Altered) })
                 .map_err(refused)?;
             break;
         }
     }
-    store.sync().map_err(failed(&log))?;
-    let mut state = fold(&store, &log)?;
+    store.sync().map_err(io_error_at(&log))?;
+    let mut state = replay_log(&store, &log)?;
     // The backup has no time of its own, and is at least as new as its last event.
     let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
     let (mut unproven, now) = (None, (ports.clock)());
-    let keys = Arc::new(ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?);
-    if !keys.belong_to(&state) {
+    let keys =
+        Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS), now, &ports.random)?);
+    if !keys.matches_log(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
     if let Some(lake) = lake {
         let end = LogEnd { links: last, epoch: state.epoch };
         let own =
             MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
-        let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
-        let taken = take_back(&store, end, &nodes, lake).await;
+        let nodes =
+            PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity: own };
+        let taken = recover_events(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
         unproven = taken.map_err(failed)?;
-        store.sync().map_err(self::failed(&log))?;
-        state = fold(&store, &log)?;
+        store.sync().map_err(self::io_error_at(&log))?;
+        state = replay_log(&store, &log)?;
     }
     // This fails if the keys were rotated after the backup.
-    keys.follow(&state)?;
+    keys.apply_rotations(&state)?;
     if lake.is_none() || unproven.is_some() {
-        go_on(&store, &state, now).map_err(failed(&log))?;
+        revoke_stale_access(&store, &state, now).map_err(io_error_at(&log))?;
     }
     drop(store);
     target.finish()?;
     // The restore is complete. Without this file, `writ doctor` only asks for a backup.
-    let _ = crate::marker_files::note_backup_at(data_dir, made_at);
+    let _ = crate::marker_files::record_backup_at(data_dir, made_at);
     // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
     let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
-    Ok(RestoreSummary { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
+    Ok(RestoreSummary {
+        cluster,
+        last: state.last,
+        at,
+        epoch: state.epoch,
+        recovered_events: later,
+        unproven,
+    })
 }

@@ -89,7 +89,7 @@ pub(crate) struct IssuerClient {
     /// is often unreachable.
     kubernetes: Option<KubernetesApi>,
     http: reqwest::Client,
-    turns: Semaphore,
+    request_permits: Semaphore,
     cached: Mutex<Option<Arc<IssuerMetadata>>>,
     /// The last download. The lock is held during the next one, so that callers share it.
     last_download: tokio::sync::Mutex<Option<Download>>,
@@ -104,12 +104,12 @@ impl IssuerClient {
         let http =
             http_client::builder(&issuer.url, issuer.ca_pem.as_deref().map(str::as_bytes), proxy)
                 .and_then(|builder| builder.build().map_err(http_client::describe))
-                .map_err(|reason| unavailable(&issuer.url, &reason))?;
+                .map_err(|reason| issuer_unavailable(&issuer.url, &reason))?;
         Ok(Self {
             url: issuer.url.clone(),
             kubernetes,
             http,
-            turns: Semaphore::new(REQUESTS_MAX),
+            request_permits: Semaphore::new(REQUESTS_MAX),
             cached: Mutex::default(),
             last_download: tokio::sync::Mutex::default(),
         })
@@ -121,8 +121,8 @@ impl IssuerClient {
     }
 
     /// Returns the error for an issuer that does not answer as expected.
-    pub(crate) fn unavailable(&self, reason: &str) -> LoginError {
-        unavailable(&self.url, reason)
+    pub(crate) fn unavailable_error(&self, reason: &str) -> LoginError {
+        issuer_unavailable(&self.url, reason)
     }
 
     /// Checks that `url` is safe for secrets: it uses TLS, or it and the issuer are on this machine.
@@ -131,23 +131,23 @@ impl IssuerClient {
         {
             return Ok(());
         }
-        Err(self.unavailable(&format!("its endpoint {url} does not use https")))
+        Err(self.unavailable_error(&format!("its endpoint {url} does not use https")))
     }
 
     async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, LoginError> {
         self.check_endpoint(request.url())?;
-        let failed = |error: reqwest::Error| self.unavailable(&error_chain(&error));
+        let failed = |error: reqwest::Error| self.unavailable_error(&error_chain(&error));
         let exchange = async {
-            let _turn = self.turns.acquire().await;
+            let _turn = self.request_permits.acquire().await;
             let response = self.http.execute(request).await.map_err(failed)?;
             let mut reply = HttpResponse::new(Vec::new());
             (*reply.status_mut(), *reply.headers_mut()) =
                 (response.status(), response.headers().clone());
             let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await;
-            *reply.body_mut() = body.map_err(|reason| self.unavailable(&reason))?;
+            *reply.body_mut() = body.map_err(|reason| self.unavailable_error(&reason))?;
             Ok(reply)
         };
-        let late = |_| self.unavailable(&format!("no response within {REQUEST_TIMEOUT:?}"));
+        let late = |_| self.unavailable_error(&format!("no response within {REQUEST_TIMEOUT:?}"));
         tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.map_err(late)?
     }
 
@@ -158,12 +158,14 @@ impl IssuerClient {
         bearer: Option<&str>,
     ) -> Result<T, LoginError> {
         let request = bearer.into_iter().fold(self.http.get(url), |get, it| get.bearer_auth(it));
-        let request = request.build().map_err(|error| self.unavailable(&error_chain(&error)))?;
+        let request =
+            request.build().map_err(|error| self.unavailable_error(&error_chain(&error)))?;
         let response = self.send(request).await?;
         if !response.status().is_success() {
-            return Err(self.unavailable(&format!("{url} returned {}", response.status())));
+            return Err(self.unavailable_error(&format!("{url} returned {}", response.status())));
         }
-        let unexpected = |_| self.unavailable(&format!("{url} returned an unexpected document"));
+        let unexpected =
+            |_| self.unavailable_error(&format!("{url} returned an unexpected document"));
         serde_json::from_slice(response.body()).map_err(unexpected)
     }
 
@@ -199,16 +201,19 @@ impl IssuerClient {
     async fn discover(&self) -> Result<(Discovery, Option<String>), LoginError> {
         if let Some(api) = &self.kubernetes {
             let document = serde_json::json!({ "issuer": self.url, "jwks_uri": format!("{}/openid/v1/jwks", api.url) });
-            let discovery =
-                serde_json::from_value(document).map_err(|it| self.unavailable(&it.to_string()))?;
-            return Ok((discovery, Some(api.read("token").map_err(|it| self.unavailable(&it))?)));
+            let discovery = serde_json::from_value(document)
+                .map_err(|it| self.unavailable_error(&it.to_string()))?;
+            return Ok((
+                discovery,
+                Some(api.read_credential("token").map_err(|it| self.unavailable_error(&it))?),
+            ));
         }
         let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
         let discovery: Discovery = self.get(&url, None).await?;
         if discovery.issuer != self.url {
             let reason =
                 format!("its issuer URL is {:?}; configure exactly that", discovery.issuer);
-            return Err(self.unavailable(&reason));
+            return Err(self.unavailable_error(&reason));
         }
         Ok((discovery, None))
     }
@@ -249,14 +254,14 @@ impl<'c> AsyncHttpClient<'c> for IssuerClient {
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
             let request =
-                request.try_into().map_err(|error| self.unavailable(&error_chain(&error)))?;
-            Ok(self.send(request).await?.map(with_numbers))
+                request.try_into().map_err(|error| self.unavailable_error(&error_chain(&error)))?;
+            Ok(self.send(request).await?.map(coerce_duration_fields))
         })
     }
 }
 
 /// Converts the durations in an OAuth response to numbers. Some of Microsoft's endpoints send them as strings.
-fn with_numbers(body: Vec<u8>) -> Vec<u8> {
+fn coerce_duration_fields(body: Vec<u8>) -> Vec<u8> {
     let Ok(mut fields) = serde_json::from_slice::<serde_json::Map<_, _>>(&body) else {
         return body;
     };
@@ -268,6 +273,6 @@ fn with_numbers(body: Vec<u8>) -> Vec<u8> {
     serde_json::to_vec(&fields).unwrap_or(body)
 }
 
-fn unavailable(issuer: &str, reason: &str) -> LoginError {
+fn issuer_unavailable(issuer: &str, reason: &str) -> LoginError {
     LoginError::IssuerUnavailable(format!("the issuer {issuer} cannot be used: {reason}"))
 }

@@ -44,7 +44,7 @@ pub(crate) fn verify(
     expected: ExpectedToken<'_>,
     now: Timestamp,
 ) -> Result<Claims, JwtError> {
-    let claims = signed_claims(token, keys)?;
+    let claims = verify_signature(token, keys)?;
     if claims.text("iss") != Some(expected.issuer) {
         return Err(JwtError::Issuer);
     }
@@ -63,7 +63,7 @@ pub(crate) fn verify(
     Ok(claims)
 }
 
-fn signed_claims(token: &str, keys: &[Jwk]) -> Result<Claims, JwtError> {
+fn verify_signature(token: &str, keys: &[Jwk]) -> Result<Claims, JwtError> {
     // The library knows no algorithm `none`, so it rejects an unsigned token here.
     let header = jsonwebtoken::decode_header(token).map_err(|_| JwtError::Malformed)?;
     if header.alg.family() == AlgorithmFamily::Hmac {
@@ -95,7 +95,7 @@ mod tests {
 
     const NOW: i64 = 1_700_000_000;
 
-    fn pair(seed: u8) -> Ed25519KeyPair {
+    fn key_pair(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("a seed")
     }
 
@@ -103,13 +103,13 @@ mod tests {
         json!({ "iss": "https://id.example", "aud": ["writ"], "sub": "1", "exp": NOW + 60 })
     }
 
-    fn signed(seed: u8, claims: &Value) -> String {
-        let key = EncodingKey::from_ed_der(pair(seed).to_pkcs8().expect("PKCS#8").as_ref());
+    fn sign_token(seed: u8, claims: &Value) -> String {
+        let key = EncodingKey::from_ed_der(key_pair(seed).to_pkcs8().expect("PKCS#8").as_ref());
         jsonwebtoken::encode(&Header::new(Algorithm::EdDSA), claims, &key).expect("signed")
     }
 
     fn check(token: &str) -> Result<(), JwtError> {
-        let public = URL_SAFE_NO_PAD.encode(pair(1).public_key());
+        let public = URL_SAFE_NO_PAD.encode(key_pair(1).public_key());
         let keys = json!([
             { "kty": "OKP", "crv": "Ed25519", "x": public }, { "kty": "oct", "k": public }
         ]);
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn each_wrong_claim_is_rejected() {
-        assert_eq!(check(&signed(1, &valid_claims())), Ok(()));
+        assert_eq!(check(&sign_token(1, &valid_claims())), Ok(()));
         for (claim, value, error) in [
             ("iss", json!("https://id.example/"), JwtError::Issuer),
             ("aud", json!("another"), JwtError::Audience),
@@ -132,14 +132,14 @@ mod tests {
         ] {
             let mut claims = valid_claims();
             claims[claim] = value;
-            assert_eq!(check(&signed(1, &claims)), Err(error), "{claims}");
+            assert_eq!(check(&sign_token(1, &claims)), Err(error), "{claims}");
         }
     }
 
     #[test]
     fn only_the_issuers_private_key_can_sign() {
-        assert_eq!(check(&signed(2, &valid_claims())), Err(JwtError::Signature));
-        let public = EncodingKey::from_secret(pair(1).public_key().as_ref());
+        assert_eq!(check(&sign_token(2, &valid_claims())), Err(JwtError::Signature));
+        let public = EncodingKey::from_secret(key_pair(1).public_key().as_ref());
         let hmac = jsonwebtoken::encode(&Header::default(), &valid_claims(), &public);
         assert_eq!(check(&hmac.expect("signed")), Err(JwtError::Algorithm));
         let [header, body] = [json!({ "alg": "none" }), valid_claims()]

@@ -123,7 +123,7 @@ impl FederationService {
             .flat_map(|it| &it.settings.sealed_client_secret)
             .chain(state.proposed_secrets());
         let sealed =
-            self.keys.get().stored_values.reseal(&secret_purpose(settings), &secret, known);
+            self.keys.get().stored_values.seal_or_reuse(&secret_purpose(settings), &secret, known);
         sealed.map_err(|_| LoginError::Internal("could not encrypt a secret".to_owned()))
     }
 
@@ -140,7 +140,7 @@ impl FederationService {
 
     /// Exchanges a platform's JWT for a token of the service that its workload rule names.
     pub(crate) async fn log_in_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
-        self.recording_refusal("workload identity", self.verify_workload(jwt).await).await
+        self.record_if_refused("workload identity", self.verify_workload(jwt).await).await
     }
 
     async fn verify_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
@@ -156,10 +156,10 @@ impl FederationService {
         self.submit(command).await?;
         // The earlier state's token generation makes the token invalid if the rule has changed.
         let actor = state.actor(&rule.service).map_err(Refusal::from)?;
-        self.sign(&actor, login, AuthenticationFacts::default())
+        self.sign_login_token(&actor, login, AuthenticationFacts::default())
     }
 
-    async fn client(&self, name: &ProviderName) -> Result<OidcClient, LoginError> {
+    async fn oidc_client(&self, name: &ProviderName) -> Result<OidcClient, LoginError> {
         let provider = self.leader.state().credentials.federation.provider(name)?.clone();
         let settings = &provider.settings;
         let open = |sealed: &String| {
@@ -176,7 +176,11 @@ impl FederationService {
 
     /// Returns a new id that is the same for each attempt of a retried request.
     fn request_id(&self, prefix: &str) -> String {
-        self.keys.secret(prefix, &self.ids).chars().take(prefix.len() + 1 + ID_DIGITS).collect()
+        self.keys
+            .derive_secret(prefix, &self.ids)
+            .chars()
+            .take(prefix.len() + 1 + ID_DIGITS)
+            .collect()
     }
 
     async fn submit(&self, command: FederationCommand) -> Result<(), LoginError> {
@@ -189,7 +193,7 @@ impl FederationService {
         seal_with(&self.keys.get().client_values, purpose, value)
     }
 
-    fn sign(
+    fn sign_login_token(
         &self,
         actor: &Actor,
         login: String,
@@ -209,14 +213,14 @@ impl FederationService {
 
     /// Logs a failed login, and passes the result on. `via` must not be chosen by the caller,
     /// because each value has its own rate limit.
-    async fn recording_refusal<T>(
+    async fn record_if_refused<T>(
         &self,
         via: &str,
         result: Result<T, LoginError>,
     ) -> Result<T, LoginError> {
         if let Err(error) = &result {
             self.leader
-                .note_outside_refusal(format!("log in with {via}"), &error.to_string())
+                .record_anonymous_refusal(format!("log in with {via}"), &error.to_string())
                 .await;
         }
         result

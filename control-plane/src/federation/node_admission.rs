@@ -34,10 +34,10 @@ pub(crate) struct NodeAdmission(Vec<(EnrollmentRule, Arc<IssuerClient>)>);
 /// Returns the client for the cluster that this node runs in. This pod's own token names the issuer.
 fn local_issuer(api: Option<&KubernetesApi>) -> Result<IssuerClient, String> {
     let api = api.ok_or("a rule without an issuer works only inside Kubernetes")?;
-    let claims = jwt::unverified_claims(&api.read("token")?)
+    let claims = jwt::unverified_claims(&api.read_credential("token")?)
         .map_err(|it| format!("this pod's token: {it}"))?;
     let url = claims.text("iss").unwrap_or_default().to_owned();
-    let issuer = TokenIssuer { url, ca_pem: Some(api.read("ca.crt")?) };
+    let issuer = TokenIssuer { url, ca_pem: Some(api.read_credential("ca.crt")?) };
     IssuerClient::new(&issuer, Some(api.clone())).map_err(|error| error.to_string())
 }
 

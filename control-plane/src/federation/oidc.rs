@@ -81,7 +81,7 @@ impl OidcClient {
         let found = &metadata.discovery;
         let endpoints = found.authorization_endpoint.clone().zip(found.token_endpoint.clone());
         let (authorize, token) =
-            endpoints.ok_or_else(|| issuer.unavailable("it has no login for users"))?;
+            endpoints.ok_or_else(|| issuer.unavailable_error("it has no login for users"))?;
         issuer.check_endpoint(&authorize)?;
         let device = found.device_authorization_endpoint.clone();
         let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
@@ -152,7 +152,7 @@ impl OidcClient {
             .exchange_code(AuthorizationCode::new(code))
             .set_pkce_verifier(flow.verifier)
             .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect));
-        request.request_async(&*self.issuer).await.map_err(|error| self.failure(error))
+        request.request_async(&*self.issuer).await.map_err(|error| self.to_login_error(error))
     }
 
     /// Asks the provider for a device code.
@@ -160,10 +160,11 @@ impl OidcClient {
         &self,
     ) -> Result<StandardDeviceAuthorizationResponse, LoginError> {
         let request = self.oauth.exchange_device_code().map_err(|_| {
-            self.issuer.unavailable("it has no device flow; run `writ login` without --device")
+            self.issuer
+                .unavailable_error("it has no device flow; run `writ login` without --device")
         })?;
         let response = request.add_scopes(self.scopes()).request_async(&*self.issuer).await;
-        response.map_err(|error| self.failure(error))
+        response.map_err(|error| self.to_login_error(error))
     }
 
     /// Asks once whether the user has approved a device code. The CLI repeats the call, so that any
@@ -182,7 +183,7 @@ impl OidcClient {
         tokio::select! {
             biased;
             done = request.request_async(&*self.issuer, sleep, None) => {
-                done.map(|tokens| DevicePoll::Done(Box::new(tokens))).map_err(|e| self.failure(e))
+                done.map(|tokens| DevicePoll::Done(Box::new(tokens))).map_err(|e| self.to_login_error(e))
             }
             wait = waited.recv() => {
                 Ok(DevicePoll::Pending { slow_down: wait > Some(flow.interval()) })
@@ -199,21 +200,26 @@ impl OidcClient {
             RequestTokenError::ServerResponse(said)
                 if *said.error() != BasicErrorResponseType::InvalidGrant =>
             {
-                self.issuer.unavailable(&said.to_string())
+                self.issuer.unavailable_error(&said.to_string())
             }
-            other => self.failure(other),
+            other => self.to_login_error(other),
         })
     }
 
-    fn failure<T: ErrorResponse>(&self, error: RequestTokenError<LoginError, T>) -> LoginError {
+    fn to_login_error<T: ErrorResponse>(
+        &self,
+        error: RequestTokenError<LoginError, T>,
+    ) -> LoginError {
         match error {
             RequestTokenError::ServerResponse(said) => LoginError::Refused(format!(
                 "the identity provider refused the login ({said}); run `writ login` again"
             )),
             RequestTokenError::Request(error) => error,
             // The body may contain tokens, so it is not shown.
-            RequestTokenError::Parse(..) => self.issuer.unavailable("its response is not valid"),
-            RequestTokenError::Other(reason) => self.issuer.unavailable(&reason),
+            RequestTokenError::Parse(..) => {
+                self.issuer.unavailable_error("its response is not valid")
+            }
+            RequestTokenError::Other(reason) => self.issuer.unavailable_error(&reason),
         }
     }
 
@@ -233,7 +239,7 @@ impl OidcClient {
     }
 
     /// Adds the claims from the UserInfo endpoint, if `claims` lacks any that a login needs.
-    pub(crate) async fn complete(
+    pub(crate) async fn add_userinfo_claims(
         &self,
         claims: Claims,
         tokens: &ProviderTokens,
@@ -245,7 +251,9 @@ impl OidcClient {
         let bearer = Some(tokens.access_token().secret().as_str());
         let mut all: Claims = self.issuer.get(url.as_str(), bearer).await?;
         if all.subject()? != claims.subject()? {
-            return Err(self.issuer.unavailable("its UserInfo endpoint described another user"));
+            return Err(self
+                .issuer
+                .unavailable_error("its UserInfo endpoint described another user"));
         }
         // Only the signed ID token may say who the user is and how they authenticated.
         all.0.retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));

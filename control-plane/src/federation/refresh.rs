@@ -47,7 +47,7 @@ impl RefreshGrant {
     }
 }
 
-fn ended() -> LoginError {
+fn login_ended_error() -> LoginError {
     LoginError::Refused("your login has ended or was revoked; run `writ login`".to_owned())
 }
 
@@ -80,16 +80,20 @@ impl FederationService {
     /// Issues a new token for a login. If the provider refuses, all tokens of the login are revoked
     /// and its sessions end. If the provider is only unavailable, nothing ends.
     pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
-        let mut grant: RefreshGrant =
-            self.keys.get().client_values.open(GRANT, refresh_token).ok_or_else(ended)?;
+        let mut grant: RefreshGrant = self
+            .keys
+            .get()
+            .client_values
+            .open(GRANT, refresh_token)
+            .ok_or_else(login_ended_error)?;
         let state = self.leader.state();
         let via = format!("{} as {}", grant.provider, grant.principal);
         let generation = state.actor(&grant.principal).map(|actor| actor.token_generation());
         if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
-            return self.recording_refusal(&via, Err(ended())).await;
+            return self.record_if_refused(&via, Err(login_ended_error())).await;
         }
         let renewed = self.renew(&mut grant).await;
-        match self.recording_refusal(&via, renewed).await {
+        match self.record_if_refused(&via, renewed).await {
             Ok(token) => {
                 (grant.token_expires_at, grant.was_interrupted) = (token.expires_at, false);
                 Ok(LoginProgress::Done { token, refresh_token: Some(self.seal(GRANT, &grant)?) })
@@ -110,27 +114,31 @@ impl FederationService {
 
     /// Revokes all tokens of a login, and ends its sessions.
     pub(crate) async fn log_out(&self, refresh_token: &str) -> Result<(), LoginError> {
-        let grant: RefreshGrant =
-            self.keys.get().client_values.open(GRANT, refresh_token).ok_or_else(ended)?;
+        let grant: RefreshGrant = self
+            .keys
+            .get()
+            .client_values
+            .open(GRANT, refresh_token)
+            .ok_or_else(login_ended_error)?;
         let (login, usable_until) = (grant.login, Some(grant.expires_at));
         self.submit(FederationCommand::EndLogin { login, usable_until }).await
     }
 
     async fn renew(&self, grant: &mut RefreshGrant) -> Result<LoginToken, LoginError> {
         if grant.expires_at <= self.leader.now() {
-            return Err(ended());
+            return Err(login_ended_error());
         }
-        let client = self.client_at(&grant.provider, &grant.issuer).await?;
+        let client = self.client_for_issuer(&grant.provider, &grant.issuer).await?;
         let tokens = client.refresh(&grant.provider_token).await?;
         if let Some(rotated) = tokens.refresh_token() {
             grant.provider_token = rotated.clone();
         }
         let claims = self.refreshed_claims(&client, grant, &tokens).await?;
-        let actor = self.admit((&grant.provider, &client), claims, &tokens, None).await?;
+        let actor = self.upsert_user((&grant.provider, &client), claims, &tokens, None).await?;
         if actor.principal.id != grant.principal || actor.token_generation() != grant.generation {
-            return Err(ended());
+            return Err(login_ended_error());
         }
-        self.sign(&actor, grant.login.clone(), grant.authentication.clone())
+        self.sign_login_token(&actor, grant.login.clone(), grant.authentication.clone())
     }
 
     async fn refreshed_claims(

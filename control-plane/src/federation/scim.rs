@@ -95,7 +95,7 @@ impl FederationService {
             None => ("provision".to_owned(), Err(ScimError::unauthorized())),
         };
         if let Err(ScimError { status: 400 | 401 | 409, detail, .. }) = &result {
-            self.leader.note_outside_refusal(command, detail).await;
+            self.leader.record_anonymous_refusal(command, detail).await;
         }
         result.unwrap_or_else(Into::into)
     }
@@ -116,7 +116,7 @@ impl FederationService {
         let path = path.trim_matches('/');
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
         let read = |kinds: &[ResourceKind], id: &str, query| {
-            self.read(token, &base_url, (kinds.to_vec(), id.to_owned()), query)
+            self.read_resources(token, &base_url, (kinds.to_vec(), id.to_owned()), query)
         };
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
@@ -127,7 +127,7 @@ impl FederationService {
                     ("POST", ".search") => {
                         read(&ResourceKind::ALL, "", parse_query(&body()?)).await?
                     }
-                    _ => discovery(&method, &base_url, endpoint, id)?,
+                    _ => serve_discovery(&method, &base_url, endpoint, id)?,
                 },
             ));
         };
@@ -157,7 +157,7 @@ impl FederationService {
 
     /// Returns the resource with this id, or a list if the id is empty. A filter may read the whole
     /// directory, so this runs on a blocking thread.
-    async fn read(
+    async fn read_resources(
         &self,
         token: EventHash,
         base_url: &str,
@@ -216,7 +216,12 @@ fn parse_query(parameters: &Value) -> ScimQuery {
 }
 
 /// Answers the endpoints that describe the service (RFC 7644, section 4).
-fn discovery(method: &str, base_url: &str, endpoint: &str, id: &str) -> Result<Value, ScimError> {
+fn serve_discovery(
+    method: &str,
+    base_url: &str,
+    endpoint: &str,
+    id: &str,
+) -> Result<Value, ScimError> {
     let not_found = || ScimError::new(404, "there is no such endpoint or resource");
     let meta = |kind: &str, path: &str| json!({ "resourceType": kind, "location": format!("{base_url}/{path}") });
     let describe = |kind: ResourceKind| match endpoint {

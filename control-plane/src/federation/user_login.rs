@@ -83,7 +83,8 @@ impl FederationService {
         let is_fresh = matches!(flow, LoginFlow::Browser { fresh: true, .. });
         let authenticated_after =
             is_fresh.then(|| self.leader.now().seconds() - FRESH_SKEW_SECONDS);
-        let started = self.recording_refusal(provider.as_str(), self.begin(&provider, flow).await);
+        let started =
+            self.record_if_refused(provider.as_str(), self.start_flow(&provider, flow).await);
         let (start, flow) = started.await?;
         let expires_at = self.leader.now().plus(ATTEMPT_VALID);
         let attempt = self.seal(
@@ -114,12 +115,12 @@ impl FederationService {
         Err(LoginError::Refused(format!("choose an identity provider with --provider: {names}")))
     }
 
-    async fn begin(
+    async fn start_flow(
         &self,
         provider: &ProviderName,
         flow: LoginFlow,
     ) -> Result<(LoginStart, FlowState), LoginError> {
-        let client = self.client(provider).await?;
+        let client = self.oidc_client(provider).await?;
         let LoginFlow::Browser { redirect, fresh } = flow else {
             let device = client.start_device_flow().await?;
             let complete = device.verification_uri_complete().map(|url| url.secret().clone());
@@ -133,7 +134,7 @@ impl FederationService {
         };
         let redirect =
             RedirectUrl::new(redirect).map_err(|error| LoginError::Internal(error.to_string()))?;
-        let secret = || self.ids.secret("writ");
+        let secret = || self.ids.new_secret("writ");
         let state = secret();
         let (url, flow) = client.start_browser_flow(redirect, state.clone(), fresh, secret);
         Ok((LoginStart { url, state, ..LoginStart::default() }, FlowState::Browser(flow)))
@@ -153,10 +154,10 @@ impl FederationService {
             LoginError::Refused("the login has expired; run `writ login` again".to_owned())
         })?;
         let via = attempt.provider.to_string();
-        self.recording_refusal(&via, self.redeem(attempt, code, issuer).await).await
+        self.record_if_refused(&via, self.redeem_attempt(attempt, code, issuer).await).await
     }
 
-    async fn redeem(
+    async fn redeem_attempt(
         &self,
         attempt: LoginAttempt,
         code: String,
@@ -167,7 +168,7 @@ impl FederationService {
         if !redirect_issuer.is_empty() && redirect_issuer != issuer {
             return Err(LoginError::Refused(format!("the redirect did not come from {provider}")));
         }
-        let client = self.client_at(&provider, &issuer).await?;
+        let client = self.client_for_issuer(&provider, &issuer).await?;
         let (tokens, nonce) = match flow {
             FlowState::Browser(flow) => {
                 let nonce = flow.nonce.clone();
@@ -194,15 +195,19 @@ impl FederationService {
             )));
         }
         let subject = claims.subject()?.to_owned();
-        let actor = self.admit((&provider, &client), claims, &tokens, Some(login.clone())).await?;
+        let actor =
+            self.upsert_user((&provider, &client), claims, &tokens, Some(login.clone())).await?;
         let account = (provider, issuer, subject);
         let refresh_token =
             self.first_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
-        Ok(LoginProgress::Done { token: self.sign(&actor, login, authentication)?, refresh_token })
+        Ok(LoginProgress::Done {
+            token: self.sign_login_token(&actor, login, authentication)?,
+            refresh_token,
+        })
     }
 
     /// Returns the client of a provider, unless that name now stands for another issuer.
-    pub(super) async fn client_at(
+    pub(super) async fn client_for_issuer(
         &self,
         provider: &ProviderName,
         issuer: &str,
@@ -212,18 +217,18 @@ impl FederationService {
         {
             return Err(LoginError::Refused(format!("{provider} was replaced; run `writ login`")));
         }
-        self.client(provider).await
+        self.oidc_client(provider).await
     }
 
     /// Creates or updates the user with these verified claims, and returns that user.
-    pub(super) async fn admit(
+    pub(super) async fn upsert_user(
         &self,
         (provider, client): (&ProviderName, &OidcClient),
         claims: Claims,
         tokens: &ProviderTokens,
         login: Option<String>,
     ) -> Result<Actor, LoginError> {
-        let claims = client.complete(claims, tokens).await?;
+        let claims = client.add_userinfo_claims(claims, tokens).await?;
         let issuer = claims.text("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
         let before = self.leader.state();
@@ -231,7 +236,7 @@ impl FederationService {
             .credentials
             .federation
             .user(&issuer, &subject)
-            .filter(|id| check_withheld(&before, id).is_err())
+            .filter(|id| check_withheld_groups(&before, id).is_err())
         {
             // The claims may confirm the membership. If they do not, the log must show no login.
             self.submit(FederationCommand::LogInUser {
@@ -240,9 +245,9 @@ impl FederationService {
                 login: None,
             })
             .await?;
-            if let Err(refusal) = check_withheld(&self.leader.state(), id) {
+            if let Err(refusal) = check_withheld_groups(&self.leader.state(), id) {
                 self.leader
-                    .note_outside_refusal(format!("log in as {id}"), &refusal.to_string())
+                    .record_anonymous_refusal(format!("log in as {id}"), &refusal.to_string())
                     .await;
                 return Err(refusal.into());
             }
@@ -254,12 +259,12 @@ impl FederationService {
         state.credentials.federation.provider(provider)?;
         let id = state.credentials.federation.user(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
-        check_withheld(&state, id)?;
+        check_withheld_groups(&state, id)?;
         Ok(state.actor(id).map_err(Refusal::from)?)
     }
 }
 
-fn check_withheld(
+fn check_withheld_groups(
     state: &writ_control_core::ControlState,
     id: &writ_model::PrincipalId,
 ) -> Result<(), Refusal> {

@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 64;
 /// The connections of the edges that are subscribed to this node.
 #[derive(Debug)]
 pub(crate) struct EdgeConnections {
-    last: AtomicU64,
+    last_number: AtomicU64,
     open: Mutex<EdgeConnectionsState>,
 }
 
@@ -29,8 +29,8 @@ pub(crate) struct EdgeConnections {
 struct EdgeConnectionsState {
     /// An edge briefly has several connections after it reconnects, or while one process takes over
     /// from another.
-    lines: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
-    asked: HashMap<u64, OutstandingQuery>,
+    senders: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
+    queries: HashMap<u64, OutstandingQuery>,
 }
 
 #[derive(Debug)]
@@ -50,18 +50,18 @@ pub(crate) struct EdgeReplies {
 
 /// The registration of one edge connection. Dropping it unregisters the connection.
 pub(crate) struct EdgeConnectionGuard {
-    lines: Arc<EdgeConnections>,
+    connections: Arc<EdgeConnections>,
     edge: EdgeId,
     number: u64,
 }
 
 impl Drop for EdgeConnectionGuard {
     fn drop(&mut self) {
-        let mut open = self.lines.open.lock();
-        if let Some(of_edge) = open.lines.get_mut(&self.edge) {
+        let mut open = self.connections.open.lock();
+        if let Some(of_edge) = open.senders.get_mut(&self.edge) {
             of_edge.remove(&self.number);
             if of_edge.is_empty() {
-                open.lines.remove(&self.edge);
+                open.senders.remove(&self.edge);
             }
         }
     }
@@ -69,14 +69,14 @@ impl Drop for EdgeConnectionGuard {
 
 /// A query that awaits its reply. Dropping it abandons the query.
 struct PendingEdgeReply<'a> {
-    lines: &'a EdgeConnections,
+    connections: &'a EdgeConnections,
     number: u64,
     answer: oneshot::Receiver<FromEdge>,
 }
 
 impl Drop for PendingEdgeReply<'_> {
     fn drop(&mut self) {
-        self.lines.open.lock().asked.remove(&self.number);
+        self.connections.open.lock().queries.remove(&self.number);
     }
 }
 
@@ -84,31 +84,34 @@ impl EdgeConnections {
     /// Creates a registry whose query numbers begin after `start`, so that a reply to an earlier
     /// control plane process is not mistaken for a reply to this one.
     pub(crate) fn new(start: u64) -> Self {
-        Self { last: AtomicU64::new(start), open: Mutex::default() }
+        Self { last_number: AtomicU64::new(start), open: Mutex::default() }
     }
 
-    fn next(&self) -> u64 {
-        self.last.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
+    fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 
     /// Registers a connection of `edge` and returns the receiver of its outgoing messages. The
     /// messages are boxed because a channel preallocates 32 slots.
-    pub(crate) fn open(
+    pub(crate) fn register(
         self: &Arc<Self>,
         edge: &EdgeId,
     ) -> (EdgeConnectionGuard, mpsc::Receiver<Box<ToEdge>>) {
         let (sender, messages) = mpsc::channel(WAITING_MAX);
-        let number = self.next();
-        self.open.lock().lines.entry(edge.clone()).or_default().insert(number, sender);
-        (EdgeConnectionGuard { lines: Arc::clone(self), edge: edge.clone(), number }, messages)
+        let number = self.next_number();
+        self.open.lock().senders.entry(edge.clone()).or_default().insert(number, sender);
+        (
+            EdgeConnectionGuard { connections: Arc::clone(self), edge: edge.clone(), number },
+            messages,
+        )
     }
 
     /// Delivers the reply of `edge` to query `number`. Ignores replies to queries that were not
     /// sent to that edge.
-    pub(crate) fn hear(&self, edge: &EdgeId, number: u64, answer: FromEdge) {
+    pub(crate) fn deliver_reply(&self, edge: &EdgeId, number: u64, answer: FromEdge) {
         let mut open = self.open.lock();
-        if open.asked.get(&number).is_some_and(|asked| asked.edge == *edge)
-            && let Some(asked) = open.asked.remove(&number)
+        if open.queries.get(&number).is_some_and(|asked| asked.edge == *edge)
+            && let Some(asked) = open.queries.remove(&number)
         {
             // The receiver is gone if the reply came too late.
             let _ = asked.answer.send(answer);
@@ -117,23 +120,27 @@ impl EdgeConnections {
 
     /// Sends `message` to every process of `edge` without waiting. A process whose queue is full is
     /// skipped.
-    pub(crate) fn tell(&self, edge: &EdgeId, message: &ToEdge) {
+    pub(crate) fn send_to_edge(&self, edge: &EdgeId, message: &ToEdge) {
         let open = self.open.lock();
-        for sender in open.lines.get(edge).into_iter().flat_map(BTreeMap::values) {
+        for sender in open.senders.get(edge).into_iter().flat_map(BTreeMap::values) {
             let _ = sender.try_send(Box::new(message.clone()));
         }
     }
 
-    fn put(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> Vec<PendingEdgeReply<'_>> {
+    fn send_queries(
+        &self,
+        edge: &EdgeId,
+        make: impl Fn(u64) -> ToEdge,
+    ) -> Vec<PendingEdgeReply<'_>> {
         let mut open = self.open.lock();
         let senders: Vec<_> =
-            open.lines.get(edge).into_iter().flat_map(BTreeMap::values).cloned().collect();
+            open.senders.get(edge).into_iter().flat_map(BTreeMap::values).cloned().collect();
         let mut waiting = Vec::with_capacity(senders.len());
         for sender in senders {
-            let number = self.next();
+            let number = self.next_number();
             let (give, answer) = oneshot::channel();
-            open.asked.insert(number, OutstandingQuery { edge: edge.clone(), answer: give });
-            waiting.push(PendingEdgeReply { lines: self, number, answer });
+            open.queries.insert(number, OutstandingQuery { edge: edge.clone(), answer: give });
+            waiting.push(PendingEdgeReply { connections: self, number, answer });
             // If the queue is full, the query times out later.
             let _ = sender.try_send(Box::new(make(number)));
         }
@@ -142,8 +149,12 @@ impl EdgeConnections {
 
     /// Queries every process of `edge`, and waits until all have replied or [`ANSWER_WITHIN`] has
     /// passed.
-    pub(crate) async fn ask(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> EdgeReplies {
-        let waiting = self.put(edge, make);
+    pub(crate) async fn query_edge(
+        &self,
+        edge: &EdgeId,
+        make: impl Fn(u64) -> ToEdge,
+    ) -> EdgeReplies {
+        let waiting = self.send_queries(edge, make);
         if waiting.is_empty() {
             let problem = "is not connected to this node of the control plane".to_owned();
             return EdgeReplies { answers: Vec::new(), problem };
@@ -177,15 +188,15 @@ mod tests {
         name.parse().expect("a name")
     }
 
-    fn question(number: u64) -> ToEdge {
+    fn query_message(number: u64) -> ToEdge {
         ToEdge::EndSession(v1::EndSession { number, ..v1::EndSession::default() })
     }
 
-    fn answer(number: u64) -> FromEdge {
+    fn reply_message(number: u64) -> FromEdge {
         FromEdge::SessionEnded(v1::SessionEnded { number, found: true })
     }
 
-    async fn asked(messages: &mut mpsc::Receiver<Box<ToEdge>>) -> u64 {
+    async fn next_query_number(messages: &mut mpsc::Receiver<Box<ToEdge>>) -> u64 {
         match messages.recv().await.map(|message| *message) {
             Some(ToEdge::EndSession(order)) => order.number,
             other => panic!("{other:?}"),
@@ -193,33 +204,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_process_of_an_edge_is_asked_and_only_it_can_answer() {
+    async fn query_reaches_all_processes_of_an_edge_and_ignores_foreign_replies() {
         let lines = Arc::new(EdgeConnections::new(7));
-        let (_one, mut to_one) = lines.open(&edge("e"));
-        let (_two, mut to_two) = lines.open(&edge("e"));
-        let (_other, mut to_other) = lines.open(&edge("f"));
+        let (_one, mut to_one) = lines.register(&edge("e"));
+        let (_two, mut to_two) = lines.register(&edge("e"));
+        let (_other, mut to_other) = lines.register(&edge("f"));
         let heard = async {
-            let (one, two) = (asked(&mut to_one).await, asked(&mut to_two).await);
-            lines.hear(&edge("f"), one, answer(one));
-            lines.hear(&edge("e"), two, answer(two));
-            lines.hear(&edge("e"), two, answer(two));
-            lines.hear(&edge("e"), 1, answer(1));
+            let (one, two) =
+                (next_query_number(&mut to_one).await, next_query_number(&mut to_two).await);
+            lines.deliver_reply(&edge("f"), one, reply_message(one));
+            lines.deliver_reply(&edge("e"), two, reply_message(two));
+            lines.deliver_reply(&edge("e"), two, reply_message(two));
+            lines.deliver_reply(&edge("e"), 1, reply_message(1));
         };
         let e = edge("e");
-        let (heard, ()) = tokio::join!(lines.ask(&e, question), heard);
+        let (heard, ()) = tokio::join!(lines.query_edge(&e, query_message), heard);
         assert_eq!(heard.answers.len(), 1, "another edge's answer does not count");
         assert_eq!(heard.problem, "1 of its 2 processes did not answer within 2000 ms");
         assert!(to_other.try_recv().is_err(), "nobody else was asked");
-        assert!(lines.open.lock().asked.is_empty(), "nothing is left behind");
+        assert!(lines.open.lock().queries.is_empty(), "nothing is left behind");
     }
 
     #[tokio::test]
-    async fn an_edge_that_is_gone_is_not_waited_for() {
+    async fn query_to_a_disconnected_edge_fails_immediately() {
         let lines = Arc::new(EdgeConnections::new(0));
-        let (line, _messages) = lines.open(&edge("e"));
+        let (line, _messages) = lines.register(&edge("e"));
         drop(line);
-        let heard = lines.ask(&edge("e"), question).await;
+        let heard = lines.query_edge(&edge("e"), query_message).await;
         assert_eq!(heard.problem, "is not connected to this node of the control plane");
-        assert!(lines.open.lock().lines.is_empty());
+        assert!(lines.open.lock().senders.is_empty());
     }
 }

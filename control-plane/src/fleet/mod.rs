@@ -19,7 +19,7 @@ use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
 
 use crate::convert::wire_kind;
-use crate::leader::refusal_log::shortened;
+use crate::leader::refusal_log::truncate_reason;
 
 /// Maximum number of unreachable databases stored per node.
 const UNREACHED_MAX: usize = 100;
@@ -44,8 +44,8 @@ const SILENT_MS_MAX: u64 = 6_000;
 /// The status reported by one process of a node.
 #[derive(Debug, Clone, Default)]
 struct ProcessReport {
-    acknowledged: u64,
-    rejected: u64,
+    acknowledged_epoch: u64,
+    rejected_epoch: u64,
     reject_reason: String,
     heartbeat: v1::EdgeHeartbeat,
     last_seen: Timestamp,
@@ -57,7 +57,7 @@ struct ProcessReport {
 impl ProcessReport {
     /// Merges the reports of two processes of one node. Counters are summed, and a condition such
     /// as draining holds only if it holds for both.
-    fn and(self, newer: &Self) -> Self {
+    fn merge(self, newer: &Self) -> Self {
         let v1::EdgeHeartbeat {
             sessions,
             spool_bytes,
@@ -75,10 +75,10 @@ impl ProcessReport {
             now_micros,
             audit_lag_ms,
         } = newer.heartbeat.clone();
-        let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
+        let (this, rejects) = (self.heartbeat, newer.rejected_epoch >= self.rejected_epoch);
         Self {
-            acknowledged: self.acknowledged.min(newer.acknowledged),
-            rejected: self.rejected.max(newer.rejected),
+            acknowledged_epoch: self.acknowledged_epoch.min(newer.acknowledged_epoch),
+            rejected_epoch: self.rejected_epoch.max(newer.rejected_epoch),
             reject_reason: if rejects { newer.reject_reason.clone() } else { self.reject_reason },
             heartbeat: v1::EdgeHeartbeat {
                 sessions: this.sessions.saturating_add(sessions),
@@ -112,26 +112,29 @@ struct NodeReports {
     /// another. The value is `None` until the process has reported.
     connections: BTreeMap<u64, Option<Box<ProcessReport>>>,
     /// The final report of the most recently closed connection.
-    before: ProcessReport,
+    last_closed: ProcessReport,
     last_seen: Timestamp,
 }
 
 impl NodeReports {
-    fn said(&self) -> ProcessReport {
+    fn merged_report(&self) -> ProcessReport {
         let all = || self.connections.values().flatten().map(|said| &**said);
         let newest = all().map(|said| said.last_seen).max().unwrap_or_default();
         let heard = all().filter(|said| newest.since(said.last_seen).0 <= SILENT_MS_MAX);
         let said = heard.fold(None, |all: Option<ProcessReport>, said| {
-            Some(all.map_or_else(|| said.clone(), |all| all.and(said)))
+            Some(all.map_or_else(|| said.clone(), |all| all.merge(said)))
         });
-        ProcessReport { last_seen: self.last_seen, ..said.unwrap_or_else(|| self.before.clone()) }
+        ProcessReport {
+            last_seen: self.last_seen,
+            ..said.unwrap_or_else(|| self.last_closed.clone())
+        }
     }
 }
 
 /// The status of every node that has connected since this process started.
 #[derive(Debug, Default)]
 pub(crate) struct FleetTracker {
-    live: Mutex<HashMap<EdgeId, NodeReports>>,
+    reports: Mutex<HashMap<EdgeId, NodeReports>>,
     /// Budget usage, aggregated over the edges of each environment. Edges of other environments do
     /// not serve its databases.
     usage: Mutex<BTreeMap<EnvironmentName, UsageTable>>,
@@ -140,8 +143,12 @@ pub(crate) struct FleetTracker {
 impl FleetTracker {
     /// Registers a connection from a node's process. The node counts as connected until the result
     /// is dropped.
-    pub(crate) fn connected<'a>(&'a self, name: &'a EdgeId, now: Timestamp) -> NodeReporter<'a> {
-        let mut all = self.live.lock();
+    pub(crate) fn register_connection<'a>(
+        &'a self,
+        name: &'a EdgeId,
+        now: Timestamp,
+    ) -> NodeReporter<'a> {
+        let mut all = self.reports.lock();
         let live = all.entry(name.clone()).or_default();
         let number = live.connections.keys().last().map_or(0, |last| last.wrapping_add(1));
         live.connections.insert(number, None);
@@ -152,7 +159,7 @@ impl FleetTracker {
     /// Records an edge's own budget usage. Usage that it relays for other edges is ignored, because
     /// they report it themselves. Returns the changes if the other edges need them at once, because
     /// a delegation has read a new tag.
-    pub(crate) fn hear_usage(
+    pub(crate) fn record_usage(
         &self,
         (environment, edge): (&EnvironmentName, &EdgeId),
         report: v1::UsageReport,
@@ -183,7 +190,7 @@ impl FleetTracker {
 
     /// Returns the environment's budget usage since change number `after`, and the number of the
     /// latest change. Returns `None` if nothing changed.
-    pub(crate) fn usage(
+    pub(crate) fn usage_since(
         &self,
         environment: &EnvironmentName,
         after: u64,
@@ -193,12 +200,12 @@ impl FleetTracker {
 
     /// Returns the edges whose latest heartbeat reports a session that depends on the credential
     /// with this digest.
-    pub(crate) fn resting_on(&self, digest: u32) -> Vec<EdgeId> {
+    pub(crate) fn edges_using_credential(&self, digest: u32) -> Vec<EdgeId> {
         let has = |live: &NodeReports| {
             let mut processes = live.connections.values().flatten();
             processes.any(|said| said.heartbeat.grounds.binary_search(&digest).is_ok())
         };
-        let all = self.live.lock();
+        let all = self.reports.lock();
         let found = all.iter().filter(|(_, live)| has(live));
         found.map(|(name, _)| name.clone()).collect()
     }
@@ -210,7 +217,7 @@ impl FleetTracker {
             node.environment.as_ref().filter(|own| own.as_str() == environment)?;
             client_address(node, &heartbeat)
         };
-        self.open_edges(state).into_iter().filter_map(address).collect()
+        self.accepting_edges(state).into_iter().filter_map(address).collect()
     }
 
     /// Returns the MCP address of each connected edge that has one and accepts new sessions.
@@ -219,14 +226,17 @@ impl FleetTracker {
             let (environment, url) = (node.environment.as_ref()?.to_string(), heartbeat.mcp_url);
             (!url.is_empty()).then_some(v1::McpEndpoint { environment, url })
         };
-        self.open_edges(state).into_iter().filter_map(endpoint).collect()
+        self.accepting_edges(state).into_iter().filter_map(endpoint).collect()
     }
 
-    fn open_edges<'s>(&self, state: &'s ControlState) -> Vec<(&'s FleetNode, v1::EdgeHeartbeat)> {
-        let all = self.live.lock();
+    fn accepting_edges<'s>(
+        &self,
+        state: &'s ControlState,
+    ) -> Vec<(&'s FleetNode, v1::EdgeHeartbeat)> {
+        let all = self.reports.lock();
         let open = |(name, node): (&EdgeId, &'s FleetNode)| {
             let live = all.get(name).filter(|live| !live.connections.is_empty())?;
-            let heartbeat = live.said().heartbeat;
+            let heartbeat = live.merged_report().heartbeat;
             (!heartbeat.draining && node.drain.is_none()).then_some((node, heartbeat))
         };
         state.nodes.iter().filter_map(open).collect()
@@ -235,17 +245,17 @@ impl FleetTracker {
     /// Waits until every connected node has applied `epoch`, but at most [`APPLIED_WITHIN`].
     pub(crate) async fn wait_for_epoch(&self, epoch: Epoch) {
         let is_behind = |live: &NodeReports| {
-            live.connections.values().flatten().any(|said| said.acknowledged < epoch.0)
+            live.connections.values().flatten().any(|said| said.acknowledged_epoch < epoch.0)
         };
         let deadline = Instant::now() + APPLIED_WITHIN;
-        while Instant::now() < deadline && self.live.lock().values().any(is_behind) {
+        while Instant::now() < deadline && self.reports.lock().values().any(is_behind) {
             tokio::time::sleep(APPLIED_POLL).await;
         }
     }
 
     /// Returns the names of the connected nodes.
     pub(crate) fn connected_nodes(&self) -> Vec<EdgeId> {
-        let all = self.live.lock();
+        let all = self.reports.lock();
         let connected = all.iter().filter(|(_, live)| !live.connections.is_empty());
         connected.map(|(name, _)| name.clone()).collect()
     }
@@ -253,40 +263,48 @@ impl FleetTracker {
     /// Returns the names of the nodes that reported in the last few seconds, including those that
     /// are reconnecting.
     pub(crate) fn recent_nodes(&self, now: Timestamp) -> Vec<EdgeId> {
-        let all = self.live.lock();
+        let all = self.reports.lock();
         let recent = all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= SILENT_MS_MAX);
         recent.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the time of a node's last report, and the time of its last audit gap by its own clock.
-    pub(crate) fn health(&self, name: &EdgeId) -> (Option<Timestamp>, Option<Timestamp>) {
-        let said = self.live.lock().get(name).map(NodeReports::said);
+    pub(crate) fn last_report_and_gap(
+        &self,
+        name: &EdgeId,
+    ) -> (Option<Timestamp>, Option<Timestamp>) {
+        let said = self.reports.lock().get(name).map(NodeReports::merged_report);
         let gap = said.as_ref().map(|said| said.heartbeat.last_gap_micros).filter(|at| *at != 0);
         (said.map(|said| said.last_seen), gap.map(Timestamp))
     }
 
     /// Returns true if the node last reported a certificate with at least this key version.
-    pub(crate) fn has_keys(&self, name: &EdgeId, version: u64) -> bool {
-        self.live.lock().get(name).is_some_and(|live| live.said().key_version >= version)
+    pub(crate) fn has_key_version(&self, name: &EdgeId, version: u64) -> bool {
+        self.reports
+            .lock()
+            .get(name)
+            .is_some_and(|live| live.merged_report().key_version >= version)
     }
 
     /// Waits until all of `nodes` have a certificate with this key version, or for
     /// [`RENEWED_WITHIN`].
     pub(crate) async fn wait_for_keys(&self, nodes: &[EdgeId], version: u64) {
         let deadline = Instant::now() + RENEWED_WITHIN;
-        while Instant::now() < deadline && !nodes.iter().all(|name| self.has_keys(name, version)) {
+        while Instant::now() < deadline
+            && !nodes.iter().all(|name| self.has_key_version(name, version))
+        {
             tokio::time::sleep(APPLIED_POLL).await;
         }
     }
 
     /// Returns the status of every enrolled node.
-    pub(crate) fn list(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
-        let mut all = self.live.lock();
+    pub(crate) fn node_statuses(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
+        let mut all = self.reports.lock();
         // Removed nodes are forgotten here too.
         all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
         let nodes = state.nodes.iter().map(|(name, node)| {
             let live = all.get(name);
-            let said = live.map(NodeReports::said).unwrap_or_default();
+            let said = live.map(NodeReports::merged_report).unwrap_or_default();
             v1::EdgeStatus {
                 id: name.to_string(),
                 address: client_address(node, &said.heartbeat).unwrap_or_default(),
@@ -295,8 +313,8 @@ impl FleetTracker {
                 kind: wire_kind(node.kind).into(),
                 environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
                 connected: live.is_some_and(|live| !live.connections.is_empty()),
-                epoch_acknowledged: said.acknowledged,
-                epoch_rejected: said.rejected,
+                epoch_acknowledged: said.acknowledged_epoch,
+                epoch_rejected: said.rejected_epoch,
                 reject_reason: said.reject_reason,
                 sessions: said.heartbeat.sessions,
                 held_statements: said.heartbeat.held,
@@ -328,8 +346,8 @@ pub(crate) struct NodeReporter<'a> {
 }
 
 impl NodeReporter<'_> {
-    fn says(&self, now: Timestamp, change: impl FnOnce(&mut ProcessReport)) {
-        if let Some(live) = self.fleet.live.lock().get_mut(self.name) {
+    fn update_report(&self, now: Timestamp, change: impl FnOnce(&mut ProcessReport)) {
+        if let Some(live) = self.fleet.reports.lock().get_mut(self.name) {
             live.last_seen = now;
             let said = live.connections.entry(self.number).or_default().get_or_insert_default();
             said.last_seen = now;
@@ -337,61 +355,63 @@ impl NodeReporter<'_> {
         }
     }
 
-    pub(crate) fn hello(&self, hello: v1::EdgeHello, now: Timestamp) {
+    pub(crate) fn record_hello(&self, hello: v1::EdgeHello, now: Timestamp) {
         let v1::EdgeHello { software_version, epoch, held: _, says_all: _, key_version } = hello;
-        self.says(now, |said| {
-            said.software_version = shortened(&software_version);
-            said.acknowledged = epoch;
+        self.update_report(now, |said| {
+            said.software_version = truncate_reason(&software_version);
+            said.acknowledged_epoch = epoch;
             said.key_version = key_version;
         });
     }
 
-    pub(crate) fn acknowledged(&self, epoch: u64, now: Timestamp) {
-        self.says(now, |said| {
-            said.acknowledged = epoch;
+    pub(crate) fn record_ack(&self, epoch: u64, now: Timestamp) {
+        self.update_report(now, |said| {
+            said.acknowledged_epoch = epoch;
             // An acknowledgement supersedes any earlier rejection.
-            said.rejected = 0;
+            said.rejected_epoch = 0;
             said.reject_reason.clear();
         });
     }
 
-    pub(crate) fn rejected(&self, reject: v1::EpochReject, now: Timestamp) {
+    pub(crate) fn record_rejection(&self, reject: v1::EpochReject, now: Timestamp) {
         let v1::EpochReject { epoch, reason } = reject;
-        self.says(now, |said| {
-            said.rejected = epoch;
-            said.reject_reason = shortened(&reason);
+        self.update_report(now, |said| {
+            said.rejected_epoch = epoch;
+            said.reject_reason = truncate_reason(&reason);
         });
     }
 
-    pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
-        heartbeat.diverged = shortened(&heartbeat.diverged);
-        heartbeat.mcp_url = shortened(&heartbeat.mcp_url);
+    pub(crate) fn record_heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
+        heartbeat.diverged = truncate_reason(&heartbeat.diverged);
+        heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
         heartbeat.grounds = session_credentials::bounded(heartbeat.grounds);
         for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
             names.truncate(UNREACHED_MAX);
-            names.iter_mut().for_each(|name| *name = shortened(name));
+            names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
         heartbeat.database_errors.retain(|name, _| heartbeat.unreached.contains(name));
-        heartbeat.database_errors.values_mut().for_each(|it| *it = shortened(it));
+        heartbeat.database_errors.values_mut().for_each(|it| *it = truncate_reason(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
         let clock_ahead_ms = reported.map_or(0, |at| at.saturating_sub(now.0) / 1_000);
-        self.says(now, |said| (said.heartbeat, said.clock_ahead_ms) = (heartbeat, clock_ahead_ms));
+        self.update_report(now, |said| {
+            (said.heartbeat, said.clock_ahead_ms) = (heartbeat, clock_ahead_ms)
+        });
     }
 }
 
 impl Drop for NodeReporter<'_> {
     fn drop(&mut self) {
-        if let Some(live) = self.fleet.live.lock().get_mut(self.name)
+        if let Some(live) = self.fleet.reports.lock().get_mut(self.name)
             && let Some(Some(said)) = live.connections.remove(&self.number)
         {
-            live.before = *said;
+            live.last_closed = *said;
         }
     }
 }
 
 /// Returns the error for a node that is not enrolled. It names the event that removed or replaced
 /// the node, if the log has one.
-pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
+pub(crate) fn not_enrolled_error(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
     let replace = match state.nodes.contains_key(name) {
         true => format!("writ join-token … --replace {name}"),
         false => "writ join-token …".to_owned(),
@@ -409,7 +429,7 @@ pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash)
 mod tests {
     use super::*;
 
-    fn beat(sessions: u64, draining: bool) -> v1::EdgeHeartbeat {
+    fn heartbeat_with(sessions: u64, draining: bool) -> v1::EdgeHeartbeat {
         v1::EdgeHeartbeat {
             sessions,
             spool_bytes: 10,
@@ -423,46 +443,54 @@ mod tests {
         v1::EdgeHello { software_version: version.into(), epoch, ..v1::EdgeHello::default() }
     }
 
-    fn said(fleet: &FleetTracker, name: &EdgeId) -> ProcessReport {
-        fleet.live.lock().get(name).map(NodeReports::said).expect("heard")
+    fn report_of(fleet: &FleetTracker, name: &EdgeId) -> ProcessReport {
+        fleet.reports.lock().get(name).map(NodeReports::merged_report).expect("heard")
     }
 
     #[test]
-    fn two_processes_of_an_edge_are_shown_as_one() {
+    fn reports_of_two_processes_of_an_edge_are_merged() {
         let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
         let at = |second: i64| Timestamp(second * 1_000_000);
-        let old = fleet.connected(&name, at(0));
-        old.hello(hello("1", 7), at(0));
-        old.heartbeat(beat(3, false), at(0));
-        let new = fleet.connected(&name, at(1));
-        assert_eq!(said(&fleet, &name).acknowledged, 7, "the new one has not said who it is");
-        new.hello(hello("2", 8), at(2));
-        new.heartbeat(beat(4, false), at(2));
-        old.heartbeat(beat(2, true), at(3));
-        let both = said(&fleet, &name);
+        let old = fleet.register_connection(&name, at(0));
+        old.record_hello(hello("1", 7), at(0));
+        old.record_heartbeat(heartbeat_with(3, false), at(0));
+        let new = fleet.register_connection(&name, at(1));
+        assert_eq!(
+            report_of(&fleet, &name).acknowledged_epoch,
+            7,
+            "the new one has not said who it is"
+        );
+        new.record_hello(hello("2", 8), at(2));
+        new.record_heartbeat(heartbeat_with(4, false), at(2));
+        old.record_heartbeat(heartbeat_with(2, true), at(3));
+        let both = report_of(&fleet, &name);
         assert_eq!(
             (both.heartbeat.sessions, both.heartbeat.held),
             (6, 2),
             "neither hides the other"
         );
         assert!(!both.heartbeat.draining, "the new one takes sessions");
-        assert_eq!((both.acknowledged, both.software_version.as_str()), (7, "2"));
+        assert_eq!((both.acknowledged_epoch, both.software_version.as_str()), (7, "2"));
         drop(old);
-        let one = said(&fleet, &name);
-        assert_eq!((one.heartbeat.sessions, one.acknowledged, one.last_seen), (4, 8, at(3)));
+        let one = report_of(&fleet, &name);
+        assert_eq!((one.heartbeat.sessions, one.acknowledged_epoch, one.last_seen), (4, 8, at(3)));
         drop(new);
-        assert_eq!(said(&fleet, &name).heartbeat.sessions, 4, "as it was when it was last heard");
+        assert_eq!(
+            report_of(&fleet, &name).heartbeat.sessions,
+            4,
+            "as it was when it was last heard"
+        );
     }
 
     #[test]
-    fn a_connection_that_is_dead_and_does_not_know_it_counts_no_sessions() {
+    fn stale_connection_is_excluded_from_the_session_count() {
         let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
-        let dead = fleet.connected(&name, Timestamp(0));
-        dead.heartbeat(beat(3, false), Timestamp(0));
-        let again = fleet.connected(&name, Timestamp(0));
-        again.heartbeat(beat(3, false), Timestamp(6_000_000));
-        assert_eq!(said(&fleet, &name).heartbeat.sessions, 6, "it may be slow");
-        again.heartbeat(beat(3, false), Timestamp(6_001_000));
-        assert_eq!(said(&fleet, &name).heartbeat.sessions, 3);
+        let dead = fleet.register_connection(&name, Timestamp(0));
+        dead.record_heartbeat(heartbeat_with(3, false), Timestamp(0));
+        let again = fleet.register_connection(&name, Timestamp(0));
+        again.record_heartbeat(heartbeat_with(3, false), Timestamp(6_000_000));
+        assert_eq!(report_of(&fleet, &name).heartbeat.sessions, 6, "it may be slow");
+        again.record_heartbeat(heartbeat_with(3, false), Timestamp(6_001_000));
+        assert_eq!(report_of(&fleet, &name).heartbeat.sessions, 3);
     }
 }

@@ -12,7 +12,7 @@ use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
 
 /// Sends revocations to the affected edges until the state channel closes.
-pub(crate) async fn tell(
+pub(crate) async fn push_revocations(
     mut state: watch::Receiver<Arc<ControlState>>,
     fleet: Arc<FleetTracker>,
     lines: Arc<EdgeConnections>,
@@ -22,9 +22,9 @@ pub(crate) async fn tell(
         let now = Arc::clone(&state.borrow_and_update());
         let principals = now.ended_since(&before).map(ToString::to_string);
         for ground in principals.chain(now.revoked_since(&before).cloned()) {
-            for edge in fleet.resting_on(session_credentials::digest(&ground)) {
+            for edge in fleet.edges_using_credential(session_credentials::digest(&ground)) {
                 let revocation = v1::Revocation { ground: ground.clone(), epoch: now.epoch.0 };
-                lines.tell(&edge, &ToEdge::Revocation(revocation));
+                lines.send_to_edge(&edge, &ToEdge::Revocation(revocation));
             }
         }
         before = now;

@@ -24,9 +24,9 @@ use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::fleet::{FleetTracker, NodeReporter, not_enrolled};
+use crate::fleet::{FleetTracker, NodeReporter, not_enrolled_error};
 use crate::leader::LeaderHandle;
-use crate::leader::refusal_log::shortened;
+use crate::leader::refusal_log::truncate_reason;
 use crate::marker_files::is_restore_declared;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
@@ -63,42 +63,42 @@ pub(crate) struct Subscriber {
 struct SubscriptionProgress {
     /// True once the node has reported which set it holds. No configuration is sent before that,
     /// because the node may already have it.
-    greeted: bool,
+    hello_received: bool,
     /// True once a configuration has been sent.
-    configured: bool,
+    config_sent: bool,
     /// The version that the node holds. `None` means that it needs a full snapshot.
-    held: Option<ConfigSetVersion>,
+    held_version: Option<ConfigSetVersion>,
     /// The oldest epoch that may be sent. The node may already hold it, and never goes back (E5).
-    oldest: Epoch,
+    min_epoch: Epoch,
     /// The node's proven position, if it is ahead of this control plane's log. No configuration is
     /// sent until the node has uploaded its own.
-    ahead: Option<HeldConfigVersion>,
+    ahead_version: Option<HeldConfigVersion>,
     /// True if that position is not accepted, because nobody has declared a restore.
     awaits_declaration: bool,
     /// The time at which a rejected set is offered again.
     offer_again_at: Option<Timestamp>,
     /// The last drain order sent, or `None` if nothing has been sent yet.
-    drain: Option<Option<NodeDrain>>,
+    sent_drain: Option<Option<NodeDrain>>,
     /// The number of the last budget usage change sent.
-    usage: u64,
+    sent_usage: u64,
     /// The last approved changes sent, or `None` if nothing has been sent yet.
-    changes: Option<Arc<v1::ApprovedChanges>>,
+    sent_changes: Option<Arc<v1::ApprovedChanges>>,
 }
 
 /// One node's subscription. Each report from the node is recorded before the node is sent the
 /// newest set.
 pub(crate) struct Subscription {
-    who: Subscriber,
+    subscriber: Subscriber,
     leader: Arc<LeaderHandle>,
     keys: Arc<ControlPlaneKeys>,
     fleet: Arc<FleetTracker>,
-    lines: Arc<EdgeConnections>,
+    connections: Arc<EdgeConnections>,
     publisher: Arc<ConfigPublisher>,
     store: Arc<RaftStore>,
     data_dir: Arc<Path>,
     feed: watch::Receiver<ConfigFeed>,
     sender: FrameSender,
-    told: SubscriptionProgress,
+    progress: SubscriptionProgress,
     /// The version of the keys when the node subscribed.
     key_version: u64,
 }
@@ -108,7 +108,7 @@ pub(crate) struct SubscriptionServices<'s> {
     pub(crate) leader: &'s Arc<LeaderHandle>,
     pub(crate) keys: &'s Arc<ControlPlaneKeys>,
     pub(crate) fleet: &'s Arc<FleetTracker>,
-    pub(crate) lines: &'s Arc<EdgeConnections>,
+    pub(crate) connections: &'s Arc<EdgeConnections>,
     pub(crate) publisher: &'s Arc<ConfigPublisher>,
     pub(crate) store: &'s Arc<RaftStore>,
     pub(crate) data_dir: &'s Arc<Path>,
@@ -125,22 +125,22 @@ impl Subscription {
             leader: Arc::clone(service.leader),
             keys: Arc::clone(service.keys),
             fleet: Arc::clone(service.fleet),
-            lines: Arc::clone(service.lines),
+            connections: Arc::clone(service.connections),
             publisher: Arc::clone(service.publisher),
             store: Arc::clone(service.store),
             data_dir: Arc::clone(service.data_dir),
             feed: service.publisher.subscribe(who.environment.as_ref()),
-            who,
+            subscriber: who,
             sender,
             key_version: service.keys.get().version(),
-            told: SubscriptionProgress { oldest, ..SubscriptionProgress::default() },
+            progress: SubscriptionProgress { min_epoch: oldest, ..SubscriptionProgress::default() },
         }
     }
 
     pub(crate) async fn run(mut self, mut incoming: Streaming<v1::EdgeToControl>) {
-        let (fleet, name) = (Arc::clone(&self.fleet), self.who.name.clone());
-        let connected = fleet.connected(&name, self.leader.now());
-        let (_line, mut messages) = self.lines.open(&name);
+        let (fleet, name) = (Arc::clone(&self.fleet), self.subscriber.name.clone());
+        let connected = fleet.register_connection(&name, self.leader.now());
+        let (_line, mut messages) = self.connections.register(&name);
         let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
         self.feed.mark_changed();
         loop {
@@ -148,8 +148,8 @@ impl Subscription {
                 message = incoming.next() => match message {
                     Some(Ok(v1::EdgeToControl { message: Some(message) })) => {
                         let is_beat = matches!(message, FromEdge::Heartbeat(_));
-                        match self.receive(message, &connected).await {
-                            Some(()) if is_beat => self.keep_up(silence.as_mut()).await,
+                        match self.handle_message(message, &connected).await {
+                            Some(()) if is_beat => self.send_periodic_updates(silence.as_mut()).await,
                             done => done,
                         }
                     }
@@ -159,10 +159,10 @@ impl Subscription {
                 },
                 changed = self.feed.changed() => {
                     if changed.is_err() { return }
-                    self.push().await
+                    self.push_updates().await
                 },
-                Some(message) = messages.recv() => self.tell(*message).await,
-                () = &mut silence => self.keep_up(silence.as_mut()).await,
+                Some(message) = messages.recv() => self.send_message(*message).await,
+                () = &mut silence => self.send_periodic_updates(silence.as_mut()).await,
                 () = self.sender.closed() => None,
             };
             if done.is_none() {
@@ -171,58 +171,63 @@ impl Subscription {
         }
     }
 
-    async fn receive(&mut self, message: FromEdge, connected: &NodeReporter<'_>) -> Option<()> {
-        self.note_divergence(&message).await;
+    async fn handle_message(
+        &mut self,
+        message: FromEdge,
+        connected: &NodeReporter<'_>,
+    ) -> Option<()> {
+        self.record_divergence(&message).await;
         match message {
             FromEdge::Hello(hello) => {
-                self.greet(&hello).await;
-                connected.hello(hello, self.leader.now());
-                self.push().await
+                self.handle_hello(&hello).await;
+                connected.record_hello(hello, self.leader.now());
+                self.push_updates().await
             }
-            FromEdge::Known(_) if self.told.awaits_declaration => Some(()),
+            FromEdge::Known(_) if self.progress.awaits_declaration => Some(()),
             FromEdge::Known(known) => {
-                self.take_known(known).await;
-                self.push().await
+                self.adopt_uploaded_config(known).await;
+                self.push_updates().await
             }
             message => {
-                self.hear(message, connected);
+                self.handle_report(message, connected);
                 Some(())
             }
         }
     }
 
     /// Handles the node's hello, which reports the configuration that it already holds.
-    async fn greet(&mut self, hello: &v1::EdgeHello) {
+    async fn handle_hello(&mut self, hello: &v1::EdgeHello) {
         let v1::EdgeHello { software_version: _, epoch, held, says_all, key_version: _ } = hello;
-        self.told.greeted = true;
-        let proven = held.as_ref().and_then(|held| self.publisher.proven(held).ok());
-        self.told.held = proven.map(ConfigSetVersion::from);
-        let (node, known) = (&self.who.name, self.leader.state().epoch);
+        self.progress.hello_received = true;
+        let proven = held.as_ref().and_then(|held| self.publisher.verify_held_epoch(held).ok());
+        self.progress.held_version = proven.map(ConfigSetVersion::from);
+        let (node, known) = (&self.subscriber.name, self.leader.state().epoch);
         let Some(proven) = proven else {
             if *epoch > known.0 {
                 tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; upgrade the node, or give it a new data directory and a join token with --replace");
             }
             return;
         };
-        let Some(ahead) = self.ahead(&proven) else { return };
-        self.told.oldest = self.told.oldest.max(Epoch(ahead.epoch.0.saturating_add(1)));
-        if !self.may_adopt(ahead).await {
-            (self.told.ahead, self.told.awaits_declaration) = (Some(ahead), true);
+        let Some(ahead) = self.version_ahead_of_log(&proven) else { return };
+        self.progress.min_epoch =
+            self.progress.min_epoch.max(Epoch(ahead.epoch.0.saturating_add(1)));
+        if !self.can_adopt_config(ahead).await {
+            (self.progress.ahead_version, self.progress.awaits_declaration) = (Some(ahead), true);
             return;
         }
         if !says_all {
-            self.pass_epoch(ahead, None).await;
+            self.advance_epoch_past(ahead, None).await;
             return;
         }
-        self.told.ahead = Some(ahead);
+        self.progress.ahead_version = Some(ahead);
         // Epoch 0 prompts the node to upload its configuration.
-        let _ = self.tell_alive(Epoch(0)).await;
+        let _ = self.send_alive(Epoch(0)).await;
     }
 
     /// Returns false if the node's newer configuration must wait until an operator declares a restore.
-    async fn may_adopt(&self, held: HeldConfigVersion) -> bool {
+    async fn can_adopt_config(&self, held: HeldConfigVersion) -> bool {
         let (node, is_declared) =
-            (&self.who.name, is_restore_declared(&self.data_dir, self.leader.now()));
+            (&self.subscriber.name, is_restore_declared(&self.data_dir, self.leader.now()));
         let command = fleet::FleetCommand::NoteNodeAhead { node: node.clone(), held, is_declared };
         if let Err(error) = self.leader.submit(ActorName::System, command.into()).await {
             tracing::warn!(%node, %error, "could not record that a node is ahead of the log");
@@ -236,9 +241,9 @@ impl Subscription {
 
     /// Returns the node's position if it holds a set that this control plane signed but the log
     /// lacks. That means that the log was restored from an older copy.
-    fn ahead(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
+    fn version_ahead_of_log(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
         let &VerifiedEpoch { epoch, event, signed_at, .. } = proven;
-        let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
+        let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.event_hash(*event) {
             Ok(known) => known != Some(EventHash(*hash)),
             Err(error) => {
                 tracing::error!(%event, %error, "could not read an event to check whether a node is ahead of the log");
@@ -251,14 +256,17 @@ impl Subscription {
     }
 
     /// Handles the configuration uploaded by a node that is ahead of the log.
-    async fn take_known(&mut self, known: v1::Snapshot) {
+    async fn adopt_uploaded_config(&mut self, known: v1::Snapshot) {
         let keys = self.keys.get();
         let signer = keys.config_key(known.signed.as_ref().map_or("", |it| &it.key_id));
-        let mut store =
-            ConfigStore::new(self.who.environment.as_ref(), &signer.id, &signer.public());
+        let mut store = ConfigStore::new(
+            self.subscriber.environment.as_ref(),
+            &signer.id,
+            &signer.public_key(),
+        );
         // Verify that this control plane signed it. That is slow for a large configuration.
         let known = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
-        let node = &self.who.name;
+        let node = &self.subscriber.name;
         let known = match known {
             Ok(Ok(known)) => Box::new(known),
             Ok(Err(error)) => {
@@ -270,71 +278,75 @@ impl Subscription {
         };
         let state = self.leader.state();
         // The upload must be the epoch that the node proved in its hello.
-        let Some(ahead) = self.told.ahead.take().filter(|held| held.epoch == known.epoch) else {
+        let Some(ahead) =
+            self.progress.ahead_version.take().filter(|held| held.epoch == known.epoch)
+        else {
             return;
         };
         let missing = missing(&state, &known);
         // Only the first node reports what is missing: a later one may hold items that have since
         // been removed.
-        if !self.pass_epoch(ahead, Some(known)).await || missing.is_empty() {
+        if !self.advance_epoch_past(ahead, Some(known)).await || missing.is_empty() {
             return;
         }
-        let node = &self.who.name;
+        let node = &self.subscriber.name;
         let reason = format!(
             "{node} has configuration that is missing from this log; add it again: {}",
             missing.join(", ")
         );
-        let (source, reason) = (node.clone(), shortened(&reason));
+        let (source, reason) = (node.clone(), truncate_reason(&reason));
         let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {
             tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
         }
     }
 
-    fn hear(&mut self, message: FromEdge, connected: &NodeReporter<'_>) {
-        let (name, now) = (&self.who.name, self.leader.now());
-        if !self.may_say(&message) {
+    fn handle_report(&mut self, message: FromEdge, connected: &NodeReporter<'_>) {
+        let (name, now) = (&self.subscriber.name, self.leader.now());
+        if !self.is_message_allowed(&message) {
             tracing::warn!(node = %name, "ignoring a message from a lake that only edges may send");
             return;
         }
         match message {
-            // Handled in `receive`.
+            // Handled in `handle_message`.
             FromEdge::Hello(_) | FromEdge::Known(_) => {}
-            FromEdge::Ack(v1::EpochAck { epoch }) => connected.acknowledged(epoch, now),
+            FromEdge::Ack(v1::EpochAck { epoch }) => connected.record_ack(epoch, now),
             FromEdge::Reject(reject) => {
                 tracing::warn!(node = %name, epoch = reject.epoch, reason = %reject.reason, "configuration rejected");
-                connected.rejected(reject, now);
+                connected.record_rejection(reject, now);
                 // The node lacks the base for the next delta, so it needs a snapshot.
-                self.told.held = None;
-                self.told.offer_again_at = Some(now.plus(OFFER_AGAIN_AFTER));
+                self.progress.held_version = None;
+                self.progress.offer_again_at = Some(now.plus(OFFER_AGAIN_AFTER));
             }
             FromEdge::LiveSessions(answer) => {
-                self.lines.hear(name, answer.number, FromEdge::LiveSessions(answer));
+                self.connections.deliver_reply(name, answer.number, FromEdge::LiveSessions(answer));
             }
             FromEdge::SessionEnded(answer) => {
-                self.lines.hear(name, answer.number, FromEdge::SessionEnded(answer));
+                self.connections.deliver_reply(name, answer.number, FromEdge::SessionEnded(answer));
             }
-            FromEdge::Heartbeat(heartbeat) => connected.heartbeat(heartbeat, now),
-            FromEdge::Usage(report) => self.hear_usage(report, now),
+            FromEdge::Heartbeat(heartbeat) => connected.record_heartbeat(heartbeat, now),
+            FromEdge::Usage(report) => self.handle_usage(report, now),
         }
     }
 
     /// Records an edge's usage. Most of it reaches the other edges with their next heartbeat. A
     /// delegation's reads go out at once, because they decide its next write.
-    fn hear_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
-        let Some(environment) = &self.who.environment else { return };
-        let Some(reads) = self.fleet.hear_usage((environment, &self.who.name), report, now) else {
+    fn handle_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
+        let Some(environment) = &self.subscriber.environment else { return };
+        let Some(reads) =
+            self.fleet.record_usage((environment, &self.subscriber.name), report, now)
+        else {
             return;
         };
         let (state, reads) = (self.leader.state(), ToEdge::Usage(reads));
         let peers =
             state.nodes.iter().filter(|(_, it)| it.environment.as_ref() == Some(environment));
-        peers.for_each(|(name, _)| self.lines.tell(name, &reads));
+        peers.for_each(|(name, _)| self.connections.send_to_edge(name, &reads));
     }
 
     /// Returns true if this kind of node may send `message`. The match is exhaustive, so that each
     /// new message gets a decision.
-    fn may_say(&self, message: &FromEdge) -> bool {
+    fn is_message_allowed(&self, message: &FromEdge) -> bool {
         match message {
             FromEdge::Hello(_)
             | FromEdge::Known(_)
@@ -342,14 +354,14 @@ impl Subscription {
             | FromEdge::Reject(_)
             | FromEdge::Heartbeat(_) => true,
             FromEdge::LiveSessions(_) | FromEdge::SessionEnded(_) | FromEdge::Usage(_) => {
-                self.who.kind == NodeKind::Edge
+                self.subscriber.kind == NodeKind::Edge
             }
         }
     }
 
     /// Sends `Alive` if the `silence` timer is about to expire, offers a rejected set again when
     /// due, and sends edges the budget usage of other edges.
-    async fn keep_up(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
+    async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
         let now = Instant::now();
         if silence.deadline() <= now + 2 * ALIVE_LEEWAY {
             let state = self.leader.state();
@@ -357,45 +369,53 @@ impl Subscription {
             let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
             silence.reset(now + every + ALIVE_LEEWAY);
             // E5: a node with another history must not take an equal epoch for a confirmation.
-            self.tell_alive(if self.told.ahead.is_some() { Epoch(0) } else { state.epoch }).await?;
+            self.send_alive(if self.progress.ahead_version.is_some() {
+                Epoch(0)
+            } else {
+                state.epoch
+            })
+            .await?;
         }
-        if self.told.awaits_declaration && is_restore_declared(&self.data_dir, self.leader.now()) {
+        if self.progress.awaits_declaration
+            && is_restore_declared(&self.data_dir, self.leader.now())
+        {
             // The node connects again, and repeats its hello.
             return None;
         }
-        if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
-            self.told.offer_again_at = None;
-            self.push().await?;
+        if self.progress.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
+            self.progress.offer_again_at = None;
+            self.push_updates().await?;
         }
-        let Some(environment) = &self.who.environment else { return Some(()) };
-        let Some((usage, last)) = self.fleet.usage(environment, self.told.usage) else {
+        let Some(environment) = &self.subscriber.environment else { return Some(()) };
+        let Some((usage, last)) = self.fleet.usage_since(environment, self.progress.sent_usage)
+        else {
             return Some(());
         };
-        self.told.usage = last;
-        self.tell(ToEdge::Usage(usage)).await
+        self.progress.sent_usage = last;
+        self.send_message(ToEdge::Usage(usage)).await
     }
 
     /// L1: if an edge reports that the lake's records differ from its own, records that in the log,
     /// and thereby in the lake.
-    async fn note_divergence(&self, message: &FromEdge) {
+    async fn record_divergence(&self, message: &FromEdge) {
         let FromEdge::Heartbeat(v1::EdgeHeartbeat { diverged, .. }) = message else { return };
         if diverged.is_empty() {
             return;
         }
         let state = self.leader.state();
         let is_edge = |node: &&FleetNode| node.kind == NodeKind::Edge;
-        let node = state.nodes.get(&self.who.name).filter(is_edge);
+        let node = state.nodes.get(&self.subscriber.name).filter(is_edge);
         if node.is_none_or(|node| node.diverged) {
             return;
         }
-        let reason = shortened(diverged);
-        let actor = ActorName::Node(self.who.name.clone());
+        let reason = truncate_reason(diverged);
+        let actor = ActorName::Node(self.subscriber.name.clone());
         let noted = self
             .leader
             .submit(actor, Command::Fleet(fleet::FleetCommand::ReportDivergence { reason }))
             .await;
         if let Err(error) = noted {
-            tracing::warn!(node = %self.who.name, %error, "could not yet record that a node's records diverged from the lake");
+            tracing::warn!(node = %self.subscriber.name, %error, "could not yet record that a node's records diverged from the lake");
         }
     }
 
@@ -404,11 +424,15 @@ impl Subscription {
     ///
     /// E5: a node never goes back, so it would reject every set until the log caught up with its
     /// epoch. C6: any access that `known` does not grant is revoked at the same time.
-    async fn pass_epoch(&self, held: HeldConfigVersion, known: Option<Box<EdgeConfig>>) -> bool {
-        let actor = ActorName::Node(self.who.name.clone());
+    async fn advance_epoch_past(
+        &self,
+        held: HeldConfigVersion,
+        known: Option<Box<EdgeConfig>>,
+    ) -> bool {
+        let actor = ActorName::Node(self.subscriber.name.clone());
         let command = Command::Fleet(fleet::FleetCommand::PassEpoch { held, known });
         let passed = self.leader.submit(actor, command).await;
-        let (node, held) = (&self.who.name, held.epoch);
+        let (node, held) = (&self.subscriber.name, held.epoch);
         match passed {
             Ok(passed) if passed.events.is_empty() => return false,
             Ok(_) => {
@@ -422,43 +446,45 @@ impl Subscription {
     }
 
     /// Sends the node any updates that it does not have yet.
-    async fn push(&mut self) -> Option<()> {
+    async fn push_updates(&mut self) -> Option<()> {
         let state = self.leader.state();
-        let held_by_it = |node: &FleetNode| node.is_held_by(&self.who.key);
-        if !state.nodes.get(&self.who.name).is_some_and(held_by_it) {
-            let refused = not_enrolled(&state, &self.who.name, &self.who.key);
+        let held_by_it = |node: &FleetNode| node.is_held_by(&self.subscriber.key);
+        if !state.nodes.get(&self.subscriber.name).is_some_and(held_by_it) {
+            let refused = not_enrolled_error(&state, &self.subscriber.name, &self.subscriber.key);
             let _ = self.sender.send(Err(refused)).await;
             return None;
         }
         self.push_drain(&state).await?;
         let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
-        let Some(set) = set.filter(|set| set.mark().epoch >= self.told.oldest) else {
+        let Some(set) = set.filter(|set| set.version().epoch >= self.progress.min_epoch) else {
             return Some(());
         };
         self.push_changes(changes).await?;
-        let is_told = self.told.configured && self.told.held == Some(set.mark());
-        if is_told || !self.told.greeted || self.told.ahead.is_some() {
+        let is_told =
+            self.progress.config_sent && self.progress.held_version == Some(set.version());
+        if is_told || !self.progress.hello_received || self.progress.ahead_version.is_some() {
             return Some(());
         }
         // A node that reconnects with the newest set gets a fresh signature, which confirms that it
         // is current.
-        let held = self.told.held.replace(set.mark());
-        self.told.configured = true;
-        for message in set.messages(held, &self.keys, self.leader.now()).await?.iter() {
+        let held = self.progress.held_version.replace(set.version());
+        self.progress.config_sent = true;
+        for message in set.update_messages(held, &self.keys, self.leader.now()).await?.iter() {
             self.sender.send(Ok(message.clone())).await.ok()?;
         }
-        for principal in held.iter().flat_map(|held| set.ended(held)) {
+        for principal in held.iter().flat_map(|held| set.principals_revoked_since(held)) {
             let principal = principal.to_string();
-            self.tell(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
+            self.send_message(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
         }
         Some(())
     }
 
     /// Sends an edge its drain status, unless that is unchanged since it was last sent.
     async fn push_drain(&mut self, state: &ControlState) -> Option<()> {
-        let edge = state.nodes.get(&self.who.name).filter(|node| node.kind == NodeKind::Edge);
+        let edge =
+            state.nodes.get(&self.subscriber.name).filter(|node| node.kind == NodeKind::Edge);
         let Some(node) = edge else { return Some(()) };
-        if self.told.drain.as_ref() == Some(&node.drain) {
+        if self.progress.sent_drain.as_ref() == Some(&node.drain) {
             return Some(());
         }
         let message = match &node.drain {
@@ -470,31 +496,32 @@ impl Subscription {
                 reason: reason.clone(),
             },
         };
-        self.told.drain = Some(node.drain.clone());
-        self.tell(ToEdge::Drain(message)).await
+        self.progress.sent_drain = Some(node.drain.clone());
+        self.send_message(ToEdge::Drain(message)).await
     }
 
     /// Sends an edge the pre-approved changes, unless they are unchanged since they were last sent.
     async fn push_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
-        let is_told = self.told.changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
-        if self.who.kind != NodeKind::Edge || is_told {
+        let is_told =
+            self.progress.sent_changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
+        if self.subscriber.kind != NodeKind::Edge || is_told {
             return Some(());
         }
         let message = ToEdge::Changes((*changes).clone());
-        self.told.changes = Some(changes);
-        self.tell(message).await
+        self.progress.sent_changes = Some(changes);
+        self.send_message(message).await
     }
 
     /// Sends `Alive`. Returns `None` if the keys have changed since the node subscribed. That ends
     /// the subscription, so the node renews its certificate and authenticates again (C6).
-    async fn tell_alive(&self, Epoch(epoch): Epoch) -> Option<()> {
-        let (nodes, key_version) = (self.leader.urls(), self.keys.get().version());
-        self.tell(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
+    async fn send_alive(&self, Epoch(epoch): Epoch) -> Option<()> {
+        let (nodes, key_version) = (self.leader.node_urls(), self.keys.get().version());
+        self.send_message(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
         (key_version == self.key_version).then_some(())
     }
 
-    async fn tell(&self, message: ToEdge) -> Option<()> {
-        for frame in frames::of(message) {
+    async fn send_message(&self, message: ToEdge) -> Option<()> {
+        for frame in frames::encode(message) {
             self.sender.send(Ok(frame)).await.ok()?;
         }
         Some(())

@@ -30,14 +30,14 @@ pub(crate) struct AdminHandler {
     pub(crate) leader: Arc<LeaderHandle>,
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) fleet: Arc<FleetTracker>,
-    pub(crate) lines: Arc<EdgeConnections>,
+    pub(crate) connections: Arc<EdgeConnections>,
     pub(crate) store: Arc<RaftStore>,
     pub(crate) ids: IdGenerator,
     pub(crate) token_valid: DurationMs,
     pub(crate) sso: FederationService,
-    pub(crate) visible: DatabaseVisibility,
-    pub(crate) recording: watch::Receiver<ShippingStatus>,
-    pub(crate) readers: Arc<EventStreamLimiter>,
+    pub(crate) visibility: DatabaseVisibility,
+    pub(crate) shipping: watch::Receiver<ShippingStatus>,
+    pub(crate) stream_limiter: Arc<EventStreamLimiter>,
     pub(crate) links: ConsoleLinks,
     pub(crate) leases: Arc<DeploymentLeases>,
     pub(crate) notifier: Arc<Notifier>,
@@ -47,7 +47,7 @@ pub(crate) struct AdminHandler {
 
 impl AdminHandler {
     /// Lists the credentials to replace, because their holder is `named` or was disabled by the command.
-    pub(super) fn reminders(
+    pub(super) fn credential_reminders(
         &self,
         outcome: &CommandOutcome,
         named: Option<&PrincipalId>,
@@ -61,7 +61,7 @@ impl AdminHandler {
     }
 }
 
-pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
+pub(crate) fn not_found_error(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
     Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
 }
 

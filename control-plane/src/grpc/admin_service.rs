@@ -12,14 +12,14 @@ use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
 use crate::auth;
-use crate::auth::caller::bearer;
-use crate::convert::{self, id, status};
+use crate::auth::caller::bearer_token;
+use crate::convert::{self, parse_id, to_status};
 use crate::federation::LoginProgress;
-use crate::grpc::admin_handler::{AdminHandler, submit_reply, unknown};
+use crate::grpc::admin_handler::{AdminHandler, not_found_error, submit_reply};
 use crate::grpc::approvals::is_listed_for;
 use crate::grpc::federation;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
-use crate::grpc::visibility::without_place;
+use crate::grpc::visibility::redacted_database;
 use crate::grpc::watch_streams::{self, WatchStream};
 use crate::operations::{APPROVAL_READERS, READERS};
 
@@ -42,13 +42,16 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = auth::caller(&request)?;
         let seal = |id: &PrincipalId, salt, keys: &_| {
-            let sealed = self.keys.get().vault.seal(id, salt, keys, &self.ids.random);
+            let sealed = self.keys.get().password_sealer.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
-        let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
-        let plan = convert::plan(request.get_ref());
-        let command =
-            convert::command(request.into_inner(), (fresh, caller.authenticated_at()), &seal)?;
+        let fresh: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
+        let plan = convert::policy_plan(request.get_ref());
+        let command = convert::parse_command(
+            request.into_inner(),
+            (fresh, caller.authenticated_at()),
+            &seal,
+        )?;
         // Disabling a principal again repeats the reminders.
         let named = match &command {
             Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
@@ -58,7 +61,7 @@ impl AdminService for AdminRpcs {
         };
         let outcome = self.submit_change(&caller, command, plan).await?;
         Ok(Response::new(v1::SubmitReply {
-            next_steps: self.reminders(&outcome, named.as_ref()),
+            next_steps: self.credential_reminders(&outcome, named.as_ref()),
             ..submit_reply(&outcome)
         }))
     }
@@ -95,7 +98,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::IssueTokenRequest>,
     ) -> Result<Response<v1::IssueTokenReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.issue(&caller, request.get_ref()).await.map(Response::new)
+        self.issue_for_caller(&caller, request.get_ref()).await.map(Response::new)
     }
 
     async fn list_tokens(
@@ -103,7 +106,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListTokensReply>, Status> {
         let caller = auth::caller(&request)?;
-        let tokens = self.given_tokens(caller.id());
+        let tokens = self.visible_tokens(caller.id());
         Ok(Response::new(v1::ListTokensReply { tokens }))
     }
 
@@ -119,7 +122,7 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListDelegationsReply>, Status> {
-        Ok(Response::new(self.delegations(&auth::caller(&request)?)))
+        Ok(Response::new(self.visible_delegations(&auth::caller(&request)?)))
     }
 
     async fn invite(
@@ -133,14 +136,14 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::UseInvitationRequest>,
     ) -> Result<Response<v1::LogInReply>, Status> {
-        self.redeem(request.into_inner()).await.map(Response::new)
+        self.redeem_invitation(request.into_inner()).await.map(Response::new)
     }
 
     async fn log_in(
         &self,
         request: Request<v1::LogInRequest>,
     ) -> Result<Response<v1::LogInReply>, Status> {
-        self.login(request.get_ref()).map(Response::new)
+        self.log_in_with_key(request.get_ref()).map(Response::new)
     }
 
     async fn start_login(
@@ -200,7 +203,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ScimRequest>,
     ) -> Result<Response<v1::ScimResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let token = bearer(&metadata).unwrap_or_default();
+        let token = bearer_token(&metadata).unwrap_or_default();
         Ok(Response::new(self.sso.scim(token, request).await))
     }
 
@@ -218,7 +221,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ConsoleLink>, Status> {
         let caller = auth::caller(&request)?;
-        self.console_link(&caller, bearer(request.metadata())?).map(Response::new)
+        self.console_link(&caller, bearer_token(request.metadata())?).map(Response::new)
     }
 
     async fn redeem_console_link(
@@ -248,7 +251,7 @@ impl AdminService for AdminRpcs {
         &self,
         _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListChannelsReply>, Status> {
-        Ok(Response::new(self.channels()))
+        Ok(Response::new(self.channel_list()))
     }
 
     async fn show_channel_secret(
@@ -273,7 +276,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::FindEdgesReply>, Status> {
         let caller = auth::caller(&request)?;
         let (state, name) = (self.leader.state(), &request.get_ref().database);
-        let visible = self.visible.databases(&state, &caller, self.leader.now());
+        let visible = self.visibility.visible_databases(&state, &caller, self.leader.now());
         let database = database_reference::resolve(name, visible, |it| (&it.environment, &it.name));
         let database = database.map_err(|error| Status::not_found(error.to_string()))?;
         let addresses = self.fleet.edge_addresses(&state, &database.environment);
@@ -293,7 +296,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsReply>, Status> {
         let caller = auth::caller(&request)?;
-        Ok(Response::new(self.approvals(&caller, request.into_inner())))
+        Ok(Response::new(self.select_approvals(&caller, request.into_inner())))
     }
 
     async fn show_approval(
@@ -301,7 +304,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ShowApprovalRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = auth::caller(&request)?;
-        self.approval(&caller, &request.get_ref().id).map(Response::new)
+        self.approval_details(&caller, &request.get_ref().id).map(Response::new)
     }
 
     async fn request_access(
@@ -309,7 +312,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::RequestAccessRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = auth::caller(&request)?;
-        self.ask_for_access(&caller, request.into_inner()).await.map(Response::new)
+        self.submit_access_request(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn request_deployment(
@@ -317,7 +320,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::RequestDeploymentRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = auth::caller(&request)?;
-        self.ask_to_deploy(&caller, request.into_inner()).await.map(Response::new)
+        self.submit_deployment(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn run_deployment(
@@ -333,7 +336,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ObserveServiceRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = auth::caller(&request)?;
-        self.ask_to_observe(&caller, request.into_inner()).await.map(Response::new)
+        self.submit_observe_request(&caller, request.into_inner()).await.map(Response::new)
     }
 
     type WatchApprovalsStream = WatchStream<v1::Approval>;
@@ -348,9 +351,14 @@ impl AdminService for AdminRpcs {
         let visible = move |state: &ControlState, approval: &Approval| {
             state.actor(&id).is_ok_and(|actor| is_listed_for(state, &actor, approval))
         };
-        let right = self.right(caller, &[]);
+        let right = self.stream_authorization(caller, &[]);
         let stop = self.stop.clone();
-        Ok(Response::new(watch_streams::approvals(self.leader.watch(), visible, right, stop)))
+        Ok(Response::new(watch_streams::stream_approvals(
+            self.leader.watch(),
+            visible,
+            right,
+            stop,
+        )))
     }
 
     type ListEventsStream = WatchStream<v1::Event>;
@@ -361,8 +369,8 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<Self::ListEventsStream>, Status> {
         let caller = auth::caller(&request)?;
         let reader = caller.id().clone();
-        let reading = self.readers.begin(&reader)?;
-        let right = self.right(caller, &READERS);
+        let reading = self.stream_limiter.acquire(&reader)?;
+        let right = self.stream_authorization(caller, &READERS);
         let v1::ListEventsRequest { from, follow } = request.into_inner();
         let store = Arc::clone(&self.store);
         let log = watch_streams::EventStreamParams {
@@ -370,10 +378,10 @@ impl AdminService for AdminRpcs {
             from: EventSeq(from),
             follow,
             reader,
-            reading,
+            permit: reading,
         };
         let stop = self.stop.clone();
-        Ok(Response::new(watch_streams::events(log, self.leader.watch(), right, stop)))
+        Ok(Response::new(watch_streams::stream_events(log, self.leader.watch(), right, stop)))
     }
 
     async fn list_edges(
@@ -381,7 +389,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListEdgesReply>, Status> {
         let state = self.leader.state();
-        let mut edges = self.fleet.list(&state);
+        let mut edges = self.fleet.node_statuses(&state);
         // The errors name hosts, roles and files.
         if !state.is_member(auth::caller(&request)?.id(), &[writ_control_core::GROUP_ADMINS]) {
             edges.iter_mut().for_each(|it| it.database_errors.clear());
@@ -394,7 +402,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.sessions(&caller, &request.get_ref().edge).await.map(Response::new)
+        self.visible_sessions(&caller, &request.get_ref().edge).await.map(Response::new)
     }
 
     async fn kill_session(
@@ -402,7 +410,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::KillSessionRequest>,
     ) -> Result<Response<v1::KillSessionReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.kill(&caller, request.into_inner()).await.map(Response::new)
+        self.find_and_kill_session(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_databases(
@@ -411,7 +419,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::ListDatabasesReply>, Status> {
         let caller = auth::caller(&request)?;
         let state = self.leader.state();
-        let seen = self.visible.databases(&state, &caller, self.leader.now());
+        let seen = self.visibility.visible_databases(&state, &caller, self.leader.now());
         Ok(Response::new(v1::ListDatabasesReply { databases: seen }))
     }
 
@@ -424,7 +432,7 @@ impl AdminService for AdminRpcs {
         let all = state.is_member(caller.id(), &APPROVAL_READERS);
         let databases = match all {
             true => Vec::new(),
-            false => self.visible.databases(&state, &caller, self.leader.now()),
+            false => self.visibility.visible_databases(&state, &caller, self.leader.now()),
         };
         let seen = |environment: &&Environment| {
             let name = environment.name.as_str();
@@ -439,7 +447,7 @@ impl AdminService for AdminRpcs {
                 ..it.into()
             })
             .collect();
-        let databases = state.databases.values().filter(|_| all).map(without_place).collect();
+        let databases = state.databases.values().filter(|_| all).map(redacted_database).collect();
         Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
 
@@ -455,7 +463,7 @@ impl AdminService for AdminRpcs {
         Ok(Response::new(v1::ListIdentitiesReply {
             withheld: withheld.collect(),
             principals,
-            groups: convert::texts(state.groups.iter()),
+            groups: convert::to_strings(state.groups.iter()),
         }))
     }
 
@@ -463,10 +471,10 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::ListPasswordsRequest>,
     ) -> Result<Response<v1::ListPasswordsReply>, Status> {
-        let id: PrincipalId = id("id", &request.into_inner().id)?;
+        let id: PrincipalId = parse_id("id", &request.into_inner().id)?;
         let state = self.leader.state();
         if !state.principals.contains_key(&id) {
-            return Err(unknown("principal", &id, "writ identities list"));
+            return Err(not_found_error("principal", &id, "writ identities list"));
         }
         let known = state.passwords.get(&id).filter(|known| !known.list.is_empty());
         let list = known.map_or(&[][..], |known| known.list.as_slice()).iter();
@@ -485,9 +493,9 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::ShowClassificationRequest>,
     ) -> Result<Response<v1::DatabaseClassification>, Status> {
-        let name: DatabaseName = id("database", &request.into_inner().database)?;
+        let name: DatabaseName = parse_id("database", &request.into_inner().database)?;
         let state = self.leader.state();
-        let (key, _) = state.find_database(&name).map_err(|refusal| status(&refusal.into()))?;
+        let (key, _) = state.find_database(&name).map_err(|refusal| to_status(&refusal.into()))?;
         let known = state.classifications.get(key).map(|c| c.with_trust()).unwrap_or_default();
         let columns = known.iter().map(|(column, untrusted)| v1::ColumnClassification {
             untrusted: *untrusted,
@@ -509,7 +517,7 @@ impl AdminService for AdminRpcs {
         &self,
         _: Request<v1::Empty>,
     ) -> Result<Response<v1::ListRulesReply>, Status> {
-        self.visible.rules(&self.leader.state()).map(Response::new)
+        self.visibility.rules(&self.leader.state()).map(Response::new)
     }
 
     async fn cluster_status(
@@ -517,7 +525,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
-        Ok(Response::new(self.status(is_led)))
+        Ok(Response::new(self.local_cluster_status(is_led)))
     }
 
     async fn set_administrator_rule(
@@ -525,7 +533,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::SetAdministratorRuleRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let command = ClusterCommand::SetAdministratorRule {
-            enabled: convert::some("enabled", request.get_ref().enabled)?,
+            enabled: convert::required("enabled", request.get_ref().enabled)?,
         }
         .into();
         let outcome = match request.extensions().get() {
@@ -533,7 +541,7 @@ impl AdminService for AdminRpcs {
                 .leader
                 .submit(ActorName::System, command)
                 .await
-                .map_err(|error| status(&error))?,
+                .map_err(|error| to_status(&error))?,
             _ => self.submit_change(&auth::caller(&request)?, command, String::new()).await?,
         };
         Ok(Response::new(submit_reply(&outcome)))
@@ -545,6 +553,6 @@ impl AdminService for AdminRpcs {
         let end = self.leader.state().last;
         tracing::info!(%end, "reading the event log for a backup");
         let store = Arc::clone(&self.store);
-        Ok(Response::new(watch_streams::stored(store, end, self.stop.clone())))
+        Ok(Response::new(watch_streams::stream_stored_events(store, end, self.stop.clone())))
     }
 }

@@ -10,14 +10,14 @@ use writ_proto::v1::change::Change;
 
 use crate::auth::caller::Caller;
 use crate::convert;
-use crate::convert::{id, invalid, some, status};
+use crate::convert::{invalid, parse_id, required, to_status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::notifications::ChannelTarget;
 
 /// The maximum number of changes in one request.
 const CHANGES_MAX: usize = 5_000;
 
-fn labelled(label: &str, error: &Status) -> Status {
+fn prefix_error(label: &str, error: &Status) -> Status {
     Status::new(error.code(), format!("{label}: {}", error.message()))
 }
 
@@ -34,14 +34,14 @@ impl AdminHandler {
         let (mut commands, mut checks, mut plan) = (Vec::new(), Vec::new(), String::new());
         for v1::Change { label, change } in changes {
             if let Some(Change::Command(command)) = &change {
-                plan += &convert::plan(command);
+                plan += &convert::policy_plan(command);
             }
-            let parsed = self.parse_change(some("change", change)?);
-            let (command, target) = parsed.map_err(|error| labelled(&label, &error))?;
+            let parsed = self.parse_change(required("change", change)?);
+            let (command, target) = parsed.map_err(|error| prefix_error(&label, &error))?;
             commands.push(command);
             checks.push((label, target));
         }
-        let (state, by) = (self.leader.state(), (&caller.name(), self.leader.log_time()));
+        let (state, by) = (self.leader.state(), (&caller.actor_name(), self.leader.log_time()));
         let results = match batch::decide_each(&state, by, &commands, &|_| Ok(())) {
             Ok(events) => events
                 .iter()
@@ -52,24 +52,27 @@ impl AdminHandler {
                 .collect(),
             Err((index, refusal)) if dry_run => {
                 let label = checks.get(index).map_or("", |(label, _)| label);
-                return Err(labelled(label, &status(&refusal.into())));
+                return Err(prefix_error(label, &to_status(&refusal.into())));
             }
             // This may be the retry of a request that succeeded. Submitting it finds that out.
             Err(_) => Vec::new(),
         };
         for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
             if result.has_effect {
-                let checked = self.check_remote(command, target.as_ref()).await;
-                checked.map_err(|error| labelled(label, &error))?;
+                let checked = self.check_remote_server(command, target.as_ref()).await;
+                checked.map_err(|error| prefix_error(label, &error))?;
             }
         }
         if dry_run {
-            let submission =
-                Submission { actor: caller.name(), at: by.1, command: Command::Batch(commands) };
+            let submission = Submission {
+                actor: caller.actor_name(),
+                at: by.1,
+                command: Command::Batch(commands),
+            };
             self.leader
-                .compile(&submission)
+                .compile_policies(&submission)
                 .await
-                .map_err(|error| status(&error))?
+                .map_err(|error| to_status(&error))?
                 .transpose()
                 .map_err(invalid)?;
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
@@ -81,10 +84,12 @@ impl AdminHandler {
     /// Converts a change. For a channel, also returns its decrypted target.
     fn parse_change(&self, change: Change) -> Result<(Command, Option<ChannelTarget>), Status> {
         let command = match change {
-            Change::Command(command) => convert::declarative(some("command", command.command)?)?,
+            Change::Command(command) => {
+                convert::parse_declarative(required("command", command.command)?)?
+            }
             Change::Federation(request) => self.parse_trust_change(request)?.into(),
             Change::RemoveChannel(v1::ChannelRequest { name }) => {
-                NotificationCommand::RemoveChannel { name: id("name", &name)? }.into()
+                NotificationCommand::RemoveChannel { name: parse_id("name", &name)? }.into()
             }
             Change::AddChannel(request) => {
                 return self
@@ -96,7 +101,7 @@ impl AdminHandler {
     }
 
     /// Checks the server that an authorized command names, so that a mistyped URL is reported at once.
-    pub(crate) async fn check_remote(
+    pub(crate) async fn check_remote_server(
         &self,
         command: &Command,
         target: Option<&ChannelTarget>,

@@ -11,9 +11,9 @@ use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, model, some, status, texts};
-use crate::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
-use crate::grpc::admin_handler::{AdminHandler, unknown};
+use crate::convert::{parse_id, required, to_model, to_status, to_strings};
+use crate::convert_approvals::{wire_listed_approval, wire_waiter_view, wire_whole_approval};
+use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::operations::{APPROVAL_READERS, READERS};
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
@@ -43,7 +43,7 @@ pub(crate) fn is_listed_for(state: &ControlState, actor: &Actor, approval: &Appr
 
 /// Returns the approvals of one session of a delegation, oldest first, for an edge of the same
 /// environment. They have no SQL.
-pub(crate) fn of_session(
+pub(crate) fn session_approvals(
     state: &ControlState,
     edge: &EdgeId,
     wanted: &v1::FindApprovalsRequest,
@@ -57,7 +57,7 @@ pub(crate) fn of_session(
     let seats = seats.filter(|(_, seat)| seat.who.session.as_str() == wanted.session);
     let mut found = Vec::new();
     for (approval, seat) in seats {
-        let mut wire = wire_seat(approval, seat);
+        let mut wire = wire_waiter_view(approval, seat);
         let request = wire.request.get_or_insert_default();
         (request.statement_text, request.bind_summary, request.columns) = Default::default();
         wire.sessions
@@ -70,7 +70,7 @@ pub(crate) fn of_session(
 
 impl AdminHandler {
     /// Returns the approvals that `request` selects, oldest first.
-    pub(crate) fn approvals(
+    pub(crate) fn select_approvals(
         &self,
         caller: &Caller,
         request: v1::ListApprovalsRequest,
@@ -84,45 +84,51 @@ impl AdminHandler {
         seen.sort_by_key(|approval| approval.requested_at);
         let mut is_recent = || recent.checked_sub(1).map(|left| recent = left).is_some();
         let selected = seen.into_iter().rev().filter(|a| all || is_pending(a) || is_recent());
-        let wire = |a| self.described(&state, caller, a, wire_listed_approval(a));
+        let wire = |a| self.add_display_fields(&state, caller, a, wire_listed_approval(a));
         let mut approvals: Vec<_> = selected.map(wire).collect();
         approvals.reverse();
         v1::ListApprovalsReply { approvals }
     }
 
     /// Evaluates policy on a request for temporary access, and submits it.
-    pub(crate) async fn ask_for_access(
+    pub(crate) async fn submit_access_request(
         &self,
         caller: &Caller,
         request: v1::RequestAccessRequest,
     ) -> Result<v1::Approval, Status> {
-        let (access, state, now) =
-            (model(some("access", request.access)?)?, self.leader.state(), self.leader.now());
+        let (access, state, now) = (
+            to_model(required("access", request.access)?)?,
+            self.leader.state(),
+            self.leader.now(),
+        );
         let user = state
             .actor(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?
             .principal;
         let amr: Vec<String> =
             caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self.visible.policies(&state)?.request_access(&user, &access, (now, &amr));
+        let permitted =
+            self.visibility.compiled_policies(&state)?.request_access(&user, &access, (now, &amr));
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
         let (reason, basis) = (request.reason, state.access_basis(&user.id));
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
-        let command =
-            ApprovalCommand::RequestAccess { id: id("id", &self.ids.fresh("apr", now))?, request };
+        let command = ApprovalCommand::RequestAccess {
+            id: parse_id("id", &self.ids.new_id("apr", now))?,
+            request,
+        };
         self.submit_request(caller, command).await
     }
 
     /// Requests observe mode for a service.
-    pub(crate) async fn ask_to_observe(
+    pub(crate) async fn submit_observe_request(
         &self,
         caller: &Caller,
         request: v1::ObserveServiceRequest,
     ) -> Result<v1::Approval, Status> {
         let v1::ObserveServiceRequest { service, duration_ms, reason } = request;
-        let (service, duration) = (id("service", &service)?, DurationMs(duration_ms));
-        let id = id("id", &self.ids.fresh("apr", self.leader.now()))?;
+        let (service, duration) = (parse_id("service", &service)?, DurationMs(duration_ms));
+        let id = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
         self.submit_request(
             caller,
             ApprovalCommand::ObserveService { id, service, duration, reason },
@@ -136,21 +142,29 @@ impl AdminHandler {
         caller: &Caller,
         command: ApprovalCommand,
     ) -> Result<v1::Approval, Status> {
-        let outcome =
-            self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+        let outcome = self
+            .leader
+            .submit(caller.actor_name(), command.into())
+            .await
+            .map_err(|e| to_status(&e))?;
         // A retried call gets the events of its first attempt, which had another id.
         let id = outcome.events.iter().find_map(Event::approval).map(ToString::to_string);
-        self.approval(caller, &id.unwrap_or_default())
+        self.approval_details(caller, &id.unwrap_or_default())
     }
 
     /// Returns one approval in full.
-    pub(crate) fn approval(&self, caller: &Caller, text: &str) -> Result<v1::Approval, Status> {
-        let id: ApprovalId = id("id", text)?;
+    pub(crate) fn approval_details(
+        &self,
+        caller: &Caller,
+        text: &str,
+    ) -> Result<v1::Approval, Status> {
+        let id: ApprovalId = parse_id("id", text)?;
         let state = self.leader.state();
         // The same error for a missing approval and a hidden one, so that its existence is not
         // leaked.
         let approval = state.approvals.get(&id).filter(|a| may_see(&state, caller.actor(), a));
-        let approval = approval.ok_or_else(|| unknown("approval", &id, "writ approvals list"))?;
+        let approval =
+            approval.ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
         let mut wire = wire_whole_approval(approval);
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
@@ -167,12 +181,12 @@ impl AdminHandler {
                 })
                 .collect();
         }
-        Ok(self.described(&state, caller, approval, wire))
+        Ok(self.add_display_fields(&state, caller, approval, wire))
     }
 
     /// Adds the fields that only users need. They describe the whole request, even if `wire` is
     /// truncated.
-    fn described(
+    fn add_display_fields(
         &self,
         state: &ControlState,
         caller: &Caller,
@@ -181,8 +195,9 @@ impl AdminHandler {
     ) -> v1::Approval {
         let rows_estimate = approval.seats.rows_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
-        let check = || state.check_voter(&caller.name(), self.leader.log_time(), approval).err();
-        let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.name());
+        let check =
+            || state.check_voter(&caller.actor_name(), self.leader.log_time(), approval).err();
+        let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.actor_name());
         let is_open = approval.status == ApprovalStatus::Pending && !confirms;
         let refusal = is_open.then(check).flatten();
         let at = self.leader.log_time();
@@ -194,7 +209,10 @@ impl AdminHandler {
         let requesters = [&request.principal].into_iter().chain(&approval.involved);
         v1::Approval {
             credential_holders: requesters.flat_map(|it| state.describe_holders(it, at)).collect(),
-            waits_for: step.flatten().map(|(_, step)| texts(&step.approvers)).unwrap_or_default(),
+            waits_for: step
+                .flatten()
+                .map(|(_, step)| to_strings(&step.approvers))
+                .unwrap_or_default(),
             access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
             summary: summary::sentence(&request) + &replacing.unwrap_or_default(),
             consequence: summary::consequence(&request),

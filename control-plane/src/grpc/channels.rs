@@ -10,11 +10,11 @@ use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, ids, invalid, some, status, texts};
+use crate::convert::{invalid, parse_id, parse_ids, required, to_status, to_strings};
 use crate::grpc::admin_handler::{AdminHandler, submit_reply};
 use crate::notifications::{ChannelTarget, MailTarget};
 
-fn target(wire: Target) -> ChannelTarget {
+fn parse_target(wire: Target) -> ChannelTarget {
     match wire {
         Target::Webhook(v1::WebhookTarget { url, secret }) => {
             ChannelTarget::Webhook { url, secret, issued_to: None }
@@ -26,11 +26,11 @@ fn target(wire: Target) -> ChannelTarget {
     }
 }
 
-fn filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status> {
+fn parse_channel_filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status> {
     let v1::ChannelFilter { environments, groups, events } = wire;
     Ok(ChannelFilter {
-        environments: ids("environments", &environments)?,
-        groups: ids("groups", &groups)?,
+        environments: parse_ids("environments", &environments)?,
+        groups: parse_ids("groups", &groups)?,
         events: events
             .iter()
             .map(|name| name.parse())
@@ -54,7 +54,8 @@ impl AdminHandler {
             allow_private,
             replace,
         } = request;
-        let (name, mut target) = (id("name", &name)?, target(some("target", wire)?));
+        let (name, mut target) =
+            (parse_id("name", &name)?, parse_target(required("target", wire)?));
         if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
             (&mut target, author)
             && secret.is_empty()
@@ -62,7 +63,7 @@ impl AdminHandler {
             // A repeated command must find its request.
             let state = self.leader.state();
             let own = |sealed: &String| {
-                Some(self.notifier.open(&name, sealed)?.secret_for(author)?.to_vec())
+                Some(self.notifier.decrypt_target(&name, sealed)?.secret_for(author)?.to_vec())
             };
             let in_use = state.channel(&name).ok().and_then(|it| own(&it.channel.sealed_target));
             let proposed =
@@ -73,9 +74,12 @@ impl AdminHandler {
         let channel = Channel {
             kind: target.kind(),
             destination: target.validate(allow_private).map_err(invalid)?,
-            sealed_target: self.notifier.seal(&name, &target).map_err(Status::internal)?,
+            sealed_target: self
+                .notifier
+                .encrypt_target(&name, &target)
+                .map_err(Status::internal)?,
             allow_private,
-            filter: filter(wire_filter.unwrap_or_default())?,
+            filter: parse_channel_filter(wire_filter.unwrap_or_default())?,
             name,
         };
         Ok((NotificationCommand::AddChannel { channel, replace }.into(), target))
@@ -88,8 +92,8 @@ impl AdminHandler {
     ) -> Result<v1::SubmitReply, Status> {
         let (command, target) = self.parse_channel(Some(caller.id()), request)?;
         // Decide first, so that only an administrator can make this node resolve a name.
-        if self.is_acceptable(caller, &command) {
-            self.check_remote(&command, Some(&target)).await?;
+        if self.can_run_command(caller, &command) {
+            self.check_remote_server(&command, Some(&target)).await?;
         }
         Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
     }
@@ -99,11 +103,11 @@ impl AdminHandler {
         caller: &Caller,
         name: &str,
     ) -> Result<v1::ChannelSecret, Status> {
-        let (state, name): (_, ChannelName) = (self.leader.state(), id("name", name)?);
-        let channel = &state.channel(&name).map_err(|refusal| status(&refusal.into()))?.channel;
+        let (state, name): (_, ChannelName) = (self.leader.state(), parse_id("name", name)?);
+        let channel = &state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?.channel;
         let secret = self
             .notifier
-            .open(&name, &channel.sealed_target)
+            .decrypt_target(&name, &channel.sealed_target)
             .and_then(|it| Some(it.secret_for(caller.id())?.to_vec()));
         secret.map(|secret| v1::ChannelSecret { secret }).ok_or_else(|| {
             Status::failed_precondition(format!("{name} has no signing secret that Writ issued to you; to get a new one, add the webhook with --replace"))
@@ -113,7 +117,7 @@ impl AdminHandler {
     /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
     pub(super) fn changed_urls(&self, sealed: &[String]) -> Vec<ChangedValue> {
         let changed = |Channel { name, sealed_target, .. }: &Channel| {
-            let url = |sealed: &String| self.notifier.open(name, sealed)?.url().ok();
+            let url = |sealed: &String| self.notifier.decrypt_target(name, sealed)?.url().ok();
             sealed.iter().filter_map(url).any(|new| Some(new) != url(sealed_target)).then(|| {
                 ChangedValue {
                     object: format!("channel {name}"),
@@ -138,23 +142,23 @@ impl AdminHandler {
         caller: &Caller,
         name: &str,
     ) -> Result<v1::SubmitReply, Status> {
-        let command = NotificationCommand::RemoveChannel { name: id("name", name)? };
+        let command = NotificationCommand::RemoveChannel { name: parse_id("name", name)? };
         Ok(submit_reply(&self.submit_change(caller, command.into(), String::new()).await?))
     }
 
-    pub(crate) fn channels(&self) -> v1::ListChannelsReply {
+    pub(crate) fn channel_list(&self) -> v1::ListChannelsReply {
         let state = self.leader.state();
         let channels = state.log.notifications.channels.values().map(|cursor| {
             let Channel { name, kind, destination, filter, .. } = &cursor.channel;
-            let (since, problem) = self.notifier.failure(name).unwrap_or_default();
+            let (since, problem) = self.notifier.channel_failure(name).unwrap_or_default();
             v1::ChannelStatus {
                 name: name.to_string(),
                 kind: kind.as_str().to_owned(),
                 destination: destination.clone(),
                 filter: Some(v1::ChannelFilter {
-                    environments: texts(&filter.environments),
-                    groups: texts(&filter.groups),
-                    events: texts(&filter.events),
+                    environments: to_strings(&filter.environments),
+                    groups: to_strings(&filter.groups),
+                    events: to_strings(&filter.events),
                 }),
                 problem,
                 waiting_since_micros: since.0,
@@ -164,11 +168,11 @@ impl AdminHandler {
     }
 
     pub(crate) async fn send_test(&self, caller: &Caller, name: &str) -> Result<v1::Empty, Status> {
-        let (state, name): (_, ChannelName) = (self.leader.state(), id("name", name)?);
-        let cursor = state.channel(&name).map_err(|refusal| status(&refusal.into()))?;
+        let (state, name): (_, ChannelName) = (self.leader.state(), parse_id("name", name)?);
+        let cursor = state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?;
         let (now, summary) =
             (self.leader.now(), format!("{} is testing the channel {name}", caller.id()));
-        let message = Notification::test(self.ids.fresh("msg", now), now, summary);
+        let message = Notification::test(self.ids.new_id("msg", now), now, summary);
         // `Unavailable` would make the client repeat the request.
         let failed =
             |problem| Status::aborted(format!("the test message was not delivered: {problem}"));

@@ -12,14 +12,14 @@ use writ_model::DurationMs;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_server::ClusterService;
 
-use crate::convert::{invalid, status};
+use crate::convert::{invalid, to_status};
 use crate::federation::node_admission::NodeAdmission;
 use crate::ids::IdGenerator;
 use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::local_settings::LocalSettings;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::Types;
-use crate::raft::cluster_view::{ReplicationProgress, progress};
+use crate::raft::cluster_view::{ReplicationProgress, replication_progress};
 use crate::raft::member_identity::MemberIdentity;
 use crate::rotation::{KeyRotator, RotationError};
 use crate::{auth, backup, raft};
@@ -35,18 +35,18 @@ pub(crate) struct ClusterHandler {
     pub(crate) leader: Arc<LeaderHandle>,
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) ids: IdGenerator,
-    pub(crate) own: MemberIdentity,
+    pub(crate) identity: MemberIdentity,
     pub(crate) local: Arc<LocalSettings>,
     pub(crate) admission: NodeAdmission,
     pub(crate) rotator: KeyRotator,
     /// Held during a membership change, because Raft refuses a second change at the same time.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
 }
 
 impl From<RotationError> for Status {
     fn from(error: RotationError) -> Self {
         match error {
-            RotationError::Submit(error) => status(&error),
+            RotationError::Submit(error) => to_status(&error),
             RotationError::Keys(_) => Self::internal(error.to_string()),
             RotationError::Node { .. } | RotationError::Staging(_) | RotationError::LimitedCa => {
                 Self::failed_precondition(error.to_string())
@@ -59,11 +59,11 @@ type MembershipResult<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
 
 impl ClusterHandler {
     /// Runs a membership change after the earlier ones have finished.
-    async fn change<T>(
+    async fn change_membership<T>(
         &self,
         change: impl Future<Output = MembershipResult<T>>,
     ) -> Result<(), Status> {
-        let _turn = self.changing.lock().await;
+        let _turn = self.membership_lock.lock().await;
         change.await.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
                 Status::unavailable("the control plane's leader changed; try again")
@@ -74,11 +74,13 @@ impl ClusterHandler {
     }
 
     /// Refuses to remove voter `id` unless a majority of the remaining voters answers.
-    fn keeps_a_majority_without(&self, id: u64) -> Result<(), Status> {
-        let mut voters: Vec<u64> = self.leader.standing().borrow().voters.iter().copied().collect();
+    fn check_quorum_without(&self, id: u64) -> Result<(), Status> {
+        let mut voters: Vec<u64> =
+            self.leader.cluster_view().borrow().voters.iter().copied().collect();
         voters.retain(|voter| *voter != id);
         let is_silent = |voter: &&u64| {
-            **voter != self.own.id && progress(self.leader.raft(), **voter).is_silent
+            **voter != self.identity.id
+                && replication_progress(self.leader.raft(), **voter).is_silent
         };
         let silent: Vec<String> = voters.iter().filter(is_silent).map(u64::to_string).collect();
         if 2 * silent.len() < voters.len() {
@@ -91,8 +93,9 @@ impl ClusterHandler {
     }
 
     /// Checks that node `id` responds and has caught up with the log, so that it could lead.
-    fn has_the_log(&self, id: u64) -> Result<(), Status> {
-        let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), id);
+    fn check_caught_up(&self, id: u64) -> Result<(), Status> {
+        let ReplicationProgress { lag: behind, is_silent } =
+            replication_progress(self.leader.raft(), id);
         match is_silent || behind > BEHIND_MAX {
             false => Ok(()),
             true => Err(Status::failed_precondition(format!(
@@ -103,8 +106,8 @@ impl ClusterHandler {
 
     /// Returns true if node `id` is a voter and false if it is a learner. Fails if it is not a
     /// member.
-    fn known(&self, id: u64) -> Result<bool, Status> {
-        let standing = self.leader.standing().borrow().clone();
+    fn is_voter(&self, id: u64) -> Result<bool, Status> {
+        let standing = self.leader.cluster_view().borrow().clone();
         match standing.nodes.contains_key(&id) {
             true => Ok(standing.voters.contains(&id)),
             false => Err(Status::not_found(format!(
@@ -115,7 +118,7 @@ impl ClusterHandler {
 }
 
 /// Returns the id that was assigned to the joining node.
-fn number_of(joined: &CommandOutcome) -> Option<u64> {
+fn joined_node_id(joined: &CommandOutcome) -> Option<u64> {
     joined.events.iter().find_map(|event| match event {
         Event::ControlNodeJoined { id, .. } => Some(*id),
         _ => None,
@@ -130,11 +133,11 @@ impl ClusterService for ClusterHandler {
     ) -> Result<Response<v1::InviteNodeReply>, Status> {
         let v1::InviteNodeRequest { valid_ms } = request.into_inner();
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
-        let join_token = self.keys.secret("writ-join", &self.ids);
+        let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let hash = EventHash::of(join_token.as_bytes());
         let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
-        self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?;
+        self.leader.submit(ActorName::System, command).await.map_err(|e| to_status(&e))?;
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
         Ok(Response::new(v1::InviteNodeReply {
             join_token,
@@ -156,15 +159,15 @@ impl ClusterService for ClusterHandler {
             self.admission.verify(request.get_ref().token.trim(), self.leader.now()).await;
         if let Err(error) = &verified {
             let command = "enroll with workload identity".to_owned();
-            self.leader.note_outside_refusal(command, &error.to_string()).await;
+            self.leader.record_anonymous_refusal(command, &error.to_string()).await;
         }
-        let (workload, join_token) = (verified?, self.keys.secret("writ-join", &self.ids));
+        let (workload, join_token) = (verified?, self.keys.derive_secret("writ-join", &self.ids));
         let hash = EventHash::of(join_token.as_bytes());
         // A join that is in progress finishes first, so that its node is among the members.
-        let _turn = self.changing.lock().await;
-        let members = self.leader.standing().borrow().nodes.keys().copied().collect();
+        let _turn = self.membership_lock.lock().await;
+        let members = self.leader.cluster_view().borrow().nodes.keys().copied().collect();
         let command = fleet::FleetCommand::AdmitWorkload { hash, workload, members };
-        self.leader.submit(ActorName::System, command.into()).await.map_err(|e| status(&e))?;
+        self.leader.submit(ActorName::System, command.into()).await.map_err(|e| to_status(&e))?;
         Ok(Response::new(v1::AdmitWorkloadReply { join_token }))
     }
 
@@ -174,25 +177,25 @@ impl ClusterService for ClusterHandler {
     ) -> Result<Response<v1::JoinClusterReply>, Status> {
         let v1::JoinClusterRequest { join_token, address, recipient } = request.into_inner();
         let hash = EventHash::of(join_token.trim().as_bytes());
-        let nodes = self.leader.standing().borrow().nodes.clone();
-        let above = nodes.keys().last().copied().unwrap_or(self.own.id);
+        let nodes = self.leader.cluster_view().borrow().nodes.clone();
+        let above = nodes.keys().last().copied().unwrap_or(self.identity.id);
         let join = || {
             let join = cluster::ClusterCommand::JoinNode { hash, address: address.clone(), above };
             self.leader.submit(ActorName::System, Command::Cluster(join))
         };
         // Without a valid token only a retry can succeed, so find that out before doing any work.
         let is_good = self.leader.state().log.nodes.invitations.contains_key(&hash);
-        let again = if is_good { None } else { Some(join().await.map_err(|e| status(&e))?) };
+        let again = if is_good { None } else { Some(join().await.map_err(|e| to_status(&e))?) };
         // C6: retrying an earlier request must not readmit a node that has since been removed.
         let removed = &self.leader.state().log.nodes.removed;
-        if again.as_ref().and_then(number_of).is_some_and(|id| removed.contains(&id)) {
+        if again.as_ref().and_then(joined_node_id).is_some_and(|id| removed.contains(&id)) {
             return Err(Status::permission_denied(
                 "this node was removed; invite it again with `writ cluster invite`",
             ));
         }
         // Encrypt the keys first, so that a failure here does not consume the token.
-        let keys = backup::sealed_keys(&self.local.data_dir, &recipient).map_err(invalid)?;
-        raft::shorten(self.leader.raft()).await.map_err(Status::unavailable)?;
+        let keys = backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid)?;
+        raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
         let taken = nodes.iter().find(|(_, known)| **known == address);
         if let Some((id, _)) = taken.filter(|_| again.is_none()) {
             return Err(Status::already_exists(format!(
@@ -201,13 +204,13 @@ impl ClusterService for ClusterHandler {
         }
         let joined = match again {
             Some(joined) => joined,
-            None => join().await.map_err(|e| status(&e))?,
+            None => join().await.map_err(|e| to_status(&e))?,
         };
-        let id =
-            number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
+        let id = joined_node_id(&joined)
+            .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
-        self.change(self.leader.raft().add_learner(id, node, false)).await?;
-        let (log, recorded_as) = (self.own.log.clone(), self.own.recorded_as);
+        self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
+        let (log, recorded_as) = (self.identity.log.clone(), self.identity.recorded_as);
         Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
     }
 
@@ -216,11 +219,11 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
         let id = request.into_inner().id;
-        if !self.known(id)? {
+        if !self.is_voter(id)? {
             // An unresponsive voter could stall the whole cluster.
-            self.has_the_log(id)?;
+            self.check_caught_up(id)?;
             let voter = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-            self.change(self.leader.raft().change_membership(voter, true)).await?;
+            self.change_membership(self.leader.raft().change_membership(voter, true)).await?;
         }
         Ok(Response::new(v1::Empty {}))
     }
@@ -231,15 +234,15 @@ impl ClusterService for ClusterHandler {
     ) -> Result<Response<v1::Empty>, Status> {
         let caller = auth::caller(&request)?;
         let id = request.into_inner().id;
-        if id == self.own.id {
+        if id == self.identity.id {
             return Err(Status::failed_precondition(format!(
                 "node {id} is the leader; transfer leadership first with `writ cluster transfer`"
             )));
         }
         let one = BTreeSet::from([id]);
-        let gone = match self.known(id) {
+        let gone = match self.is_voter(id) {
             Ok(true) => {
-                self.keeps_a_majority_without(id)?;
+                self.check_quorum_without(id)?;
                 Some(ChangeMembers::RemoveVoters(one))
             }
             Ok(false) => Some(ChangeMembers::RemoveNodes(one)),
@@ -248,11 +251,11 @@ impl ClusterService for ClusterHandler {
             Err(unknown) => return Err(unknown),
         };
         if let Some(gone) = gone {
-            self.change(self.leader.raft().change_membership(gone, false)).await?;
+            self.change_membership(self.leader.raft().change_membership(gone, false)).await?;
         }
         // Last, because the change of membership may need this node's vote.
         let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
-        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         Ok(Response::new(v1::Empty {}))
     }
 
@@ -262,7 +265,7 @@ impl ClusterService for ClusterHandler {
     ) -> Result<Response<v1::Empty>, Status> {
         let caller = auth::caller(&request)?;
         let command = Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade);
-        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         Ok(Response::new(v1::Empty {}))
     }
 
@@ -273,7 +276,7 @@ impl ClusterService for ClusterHandler {
         let caller = auth::caller(&request)?;
         let v1::RotateKeysRequest { overlap_ms, force } = request.into_inner();
         let overlap = overlap_ms.map(DurationMs);
-        Ok(Response::new(self.rotator.rotate(caller.name(), overlap, force).await?))
+        Ok(Response::new(self.rotator.rotate(caller.actor_name(), overlap, force).await?))
     }
 
     async fn retire_keys(
@@ -281,7 +284,7 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::KeyStatus>, Status> {
         let caller = auth::caller(&request)?;
-        Ok(Response::new(self.rotator.retire(caller.name()).await?))
+        Ok(Response::new(self.rotator.retire(caller.actor_name()).await?))
     }
 
     async fn lead_by_node(
@@ -289,21 +292,21 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
         let id = request.into_inner().id;
-        if !self.known(id)? {
+        if !self.is_voter(id)? {
             return Err(Status::failed_precondition(format!(
                 "node {id} is not a voter; promote it first with `writ cluster promote {id}`"
             )));
         }
-        if id != self.own.id {
-            self.has_the_log(id)?;
-            if self.leader.contact().greeting(id).clocks_differ() {
+        if id != self.identity.id {
+            self.check_caught_up(id)?;
+            if self.leader.peers().last_report(id).exceeds_clock_skew() {
                 return Err(Status::failed_precondition(format!(
                     "the clock of node {id} differs from the leader's; correct it and try again"
                 )));
             }
             // Spawned so that it completes: this request is cancelled when the node stops leading,
             // and is then retried on the next leader.
-            let over = tokio::spawn(raft::hand_over(self.leader.raft().clone(), id));
+            let over = tokio::spawn(raft::transfer_leadership(self.leader.raft().clone(), id));
             over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;
         }
         Ok(Response::new(v1::Empty {}))

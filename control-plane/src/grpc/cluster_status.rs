@@ -6,22 +6,23 @@ use writ_proto::v1;
 
 use crate::event_shipper::ShippingStatus;
 use crate::grpc::admin_handler::AdminHandler;
-use crate::raft::cluster_view::{ReplicationProgress, progress};
+use crate::raft::cluster_view::{ReplicationProgress, replication_progress};
 use crate::rotation;
 
 impl AdminHandler {
     /// Returns this node's view of the cluster. `is_led` is false if no leader could be reached.
-    pub(crate) fn status(&self, is_led: bool) -> v1::ClusterStatusReply {
+    pub(crate) fn local_cluster_status(&self, is_led: bool) -> v1::ClusterStatusReply {
         let state = self.leader.state();
         let metrics = self.leader.raft().metrics().borrow_watched().clone();
-        let ShippingStatus { event: recorded, trouble: unrecorded } =
-            self.recording.borrow().clone();
+        let ShippingStatus { last_shipped: recorded, error: unrecorded } =
+            self.shipping.borrow().clone();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let members = metrics.membership_config.nodes().map(|(id, node)| {
-            let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), *id);
+            let ReplicationProgress { lag: behind, is_silent } =
+                replication_progress(self.leader.raft(), *id);
             let (address, voter) = (node.addr.clone(), voters.contains(id));
-            let said = self.leader.contact().greeting(*id);
-            let clock_ahead_ms = if said.clocks_differ() { said.clock_ahead_ms } else { 0 };
+            let said = self.leader.peers().last_report(*id);
+            let clock_ahead_ms = if said.exceeds_clock_skew() { said.clock_ahead_ms } else { 0 };
             let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
             v1::Member {
                 id: *id,
@@ -37,7 +38,7 @@ impl AdminHandler {
             node: metrics.id,
             rule_options: Some(v1::RuleOptions {
                 open_groups: Some(v1::GroupList {
-                    names: crate::convert::texts(&state.rule_options.open_groups),
+                    names: crate::convert::to_strings(&state.rule_options.open_groups),
                 }),
                 step_up: Some(state.rule_options.step_up),
             }),
@@ -63,7 +64,7 @@ impl AdminHandler {
             now_micros: self.leader.now().0,
             last_backup_micros: self.local.last_backup_micros(&self.leader),
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
-            keys: Some(rotation::status(&self.leader, &self.keys, &self.fleet)),
+            keys: Some(rotation::key_status(&self.leader, &self.keys, &self.fleet)),
         }
     }
 }

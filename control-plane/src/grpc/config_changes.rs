@@ -14,12 +14,12 @@ use writ_policy::changed_files;
 use writ_proto::approvals::APPROVAL_KEY;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, status};
+use crate::convert::{parse_id, to_status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::ids::{REQUEST, RequestId};
 use crate::leader::{CommandOutcome, SubmitError};
 
-fn waiting(message: String, request: &str) -> Status {
+fn pending_approval_error(message: String, request: &str) -> Status {
     let mut status = Status::failed_precondition(message);
     if let Ok(request) = request.parse() {
         status.metadata_mut().insert(APPROVAL_KEY, request);
@@ -34,12 +34,12 @@ pub(super) struct ProposedCommand {
     pub(super) values: Vec<ChangedValue>,
 }
 
-fn purpose(digest: BindingDigest) -> String {
+fn sealing_purpose(digest: BindingDigest) -> String {
     format!("change {}", hex::encode(digest.0))
 }
 
 /// Returns the error that tells an author about their request.
-fn requested(
+fn request_status_error(
     state: &writ_control_core::ControlState,
     at: writ_model::Timestamp,
     approval: &Approval,
@@ -63,7 +63,7 @@ fn requested(
     let message = format!(
         "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}{stuck}"
     );
-    waiting(message, id.as_str())
+    pending_approval_error(message, id.as_str())
 }
 
 impl AdminHandler {
@@ -79,9 +79,9 @@ impl AdminHandler {
         // The diff must start from the set that the digest covers, which cannot be older than this one.
         let in_force = self.leader.state().policies.clone();
         let mut needed = loop {
-            match self.leader.submit(caller.name(), command.clone()).await {
+            match self.leader.submit(caller.actor_name(), command.clone()).await {
                 Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => break needed,
-                Err(error) => return Err(status(&error)),
+                Err(error) => return Err(to_status(&error)),
                 Ok(outcome) => {
                     if let Some(outcome) = self.current_outcome(outcome)? {
                         return Ok(outcome);
@@ -89,7 +89,8 @@ impl AdminHandler {
                 }
             }
         };
-        let requested = |it: &Approval| requested(&self.leader.state(), self.leader.log_time(), it);
+        let requested =
+            |it: &Approval| request_status_error(&self.leader.state(), self.leader.log_time(), it);
         if let Some(proposed) = needed.change.policies.clone() {
             let state = self.leader.state();
             let pending = state
@@ -97,7 +98,7 @@ impl AdminHandler {
                 .and_then(|it| it.request.config.as_ref());
             let plan = pending.map_or(plan, |it| it.plan.clone());
             if plan.is_empty() {
-                return Err(waiting(
+                return Err(pending_approval_error(
                     "a second administrator must approve this policy; send it with its plan"
                         .to_owned(),
                     "",
@@ -116,7 +117,7 @@ impl AdminHandler {
     /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.
     /// `None` means that the command must run again, to collect its secret.
     fn current_outcome(&self, outcome: CommandOutcome) -> Result<Option<CommandOutcome>, Status> {
-        let Some(id) = &outcome.awaited else { return Ok(Some(outcome)) };
+        let Some(id) = &outcome.awaited_approval else { return Ok(Some(outcome)) };
         let state = self.leader.state();
         let ended = || {
             Status::failed_precondition(format!(
@@ -125,7 +126,9 @@ impl AdminHandler {
         };
         let approval = state.approvals.get(id).ok_or_else(ended)?;
         match approval.status {
-            ApprovalStatus::Pending => Err(requested(&state, self.leader.log_time(), approval)),
+            ApprovalStatus::Pending => {
+                Err(request_status_error(&state, self.leader.log_time(), approval))
+            }
             ApprovalStatus::Used
                 if approval.request.config.iter().any(|it| it.applies_on_approval()) =>
             {
@@ -133,7 +136,7 @@ impl AdminHandler {
                     events: Vec::new(),
                     last: state.last,
                     epoch: state.epoch,
-                    awaited: None,
+                    awaited_approval: None,
                 }))
             }
             ApprovalStatus::Granted | ApprovalStatus::Used => Ok(None),
@@ -142,9 +145,9 @@ impl AdminHandler {
     }
 
     /// Returns true if the caller may run a command, now or with an approval.
-    pub(super) fn is_acceptable(&self, caller: &Caller, command: &Command) -> bool {
+    pub(super) fn can_run_command(&self, caller: &Caller, command: &Command) -> bool {
         let submission = Submission {
-            actor: caller.name(),
+            actor: caller.actor_name(),
             at: self.leader.log_time(),
             command: command.clone(),
         };
@@ -181,21 +184,21 @@ impl AdminHandler {
             change.change.proposal.iter().flat_map(|it| self.changed_urls(&it.sealed_settings)),
         );
         let proposed = ProposedCommand { command, values };
-        let sealed = self.keys.get().stored_values.seal(&purpose(change.digest), &proposed);
+        let sealed = self.keys.get().stored_values.seal(&sealing_purpose(change.digest), &proposed);
         change.change.proposal.get_or_insert_default().sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
         let request = ApprovalCommand::RequestChange {
-            id: id("id", &self.ids.fresh("apr", self.leader.now()))?,
+            id: parse_id("id", &self.ids.new_id("apr", self.leader.now()))?,
             change,
         };
         // A retry of the command must find this request, and not run the command again after its approval.
         let _ = REQUEST.try_with(RequestId::reuse_key);
         let outcome = self
             .leader
-            .submit(caller.name(), request.into())
+            .submit(caller.actor_name(), request.into())
             .await
-            .map_err(|error| status(&error))?;
-        Ok(outcome.awaited)
+            .map_err(|error| to_status(&error))?;
+        Ok(outcome.awaited_approval)
     }
 
     /// Decrypts the command of a request, if it has one that this version can read.
@@ -204,7 +207,7 @@ impl AdminHandler {
         self.keys
             .get()
             .stored_values
-            .open(&purpose(approval.request.binding_digest), &proposal.sealed)
+            .open(&sealing_purpose(approval.request.binding_digest), &proposal.sealed)
     }
 
     /// Adds the proposed command to a vote that approves a change. Returns any other command as it is.

@@ -22,13 +22,13 @@ const LINK_VALID: DurationMs = DurationMs::from_seconds(2 * 60);
 const LINKS_PER_USER_MAX: usize = 16;
 
 /// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
-pub(crate) fn proof(keys: &ControlPlaneKeys, url: &str) -> String {
+pub(crate) fn make_proof(keys: &ControlPlaneKeys, url: &str) -> String {
     keys.get().client_values.seal(PROOF, &url).unwrap_or_default()
 }
 
 impl AdminHandler {
     /// Returns the URL of the console that made `proof`.
-    pub(crate) fn console_of(&self, proof: &str) -> Result<String, Status> {
+    pub(crate) fn verify_console_proof(&self, proof: &str) -> Result<String, Status> {
         let url = self.keys.get().client_values.open(PROOF, proof);
         url.ok_or_else(|| Status::permission_denied("only the console may make this call"))
     }
@@ -70,7 +70,7 @@ impl AdminHandler {
                 "you have too many unused links; try again in two minutes",
             ));
         }
-        let (code, token) = (self.ids.secret("link"), Secret::new(token.to_owned()));
+        let (code, token) = (self.ids.new_secret("link"), Secret::new(token.to_owned()));
         let expires_at = now.plus(LINK_VALID).min(token_expires_at);
         let link = PendingLink { user, token, token_expires_at, expires_at, oauth_binding };
         pending.insert(EventHash::of(code.as_bytes()), link);
@@ -81,7 +81,7 @@ impl AdminHandler {
         &self,
         request: &v1::RedeemConsoleLinkRequest,
     ) -> Result<v1::LogInReply, Status> {
-        self.console_of(&request.console)?;
+        self.verify_console_proof(&request.console)?;
         let link = self.links.pending.lock().remove(&EventHash::of(request.code.as_bytes()));
         let link = link.filter(|link| link.oauth_binding == request.oauth_binding);
         let link = link.filter(|link| link.expires_at > self.leader.now()).ok_or_else(|| {

@@ -19,7 +19,7 @@ const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
 const READ_BUFFER_BYTES: usize = 256;
 
 /// Serves a call from an edge or a lake, whose messages may have up to `bytes_max` bytes.
-pub(super) fn call(
+pub(super) fn serve_call(
     edges: &Arc<EdgeHandler>,
     bytes_max: usize,
     request: http::Request<Body>,
@@ -32,6 +32,6 @@ pub(super) fn call(
     let buffer = BufferSettings::new(READ_BUFFER_BYTES, READ_BUFFER_BYTES);
     let decoder = ProstCodec::<v1::ControlToEdge, v1::EdgeToControl>::raw_decoder(buffer);
     let read = |body| Streaming::new_request(decoder, body, None, Some(bytes_max));
-    let answer = edges.subscribed(Request::from_http(request.map(read)));
+    let answer = edges.start_subscription(Request::from_http(request.map(read)));
     Box::pin(std::future::ready(Ok(answer.unwrap_or_else(Status::into_http))))
 }

@@ -15,10 +15,10 @@ use writ_proto::v1;
 use writ_proto::v1::edge_service_server::EdgeService;
 
 use crate::auth::nodes::CallingNode;
-use crate::convert::{id, invalid, status};
+use crate::convert::{invalid, parse_id, to_status};
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices};
-use crate::fleet::{FleetTracker, not_enrolled};
+use crate::fleet::{FleetTracker, not_enrolled_error};
 use crate::grpc::leader_forwarding::OriginalClient;
 use crate::grpc::watch_streams;
 use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
@@ -35,7 +35,7 @@ pub(crate) struct EdgeHandler {
     pub(crate) leader: Arc<LeaderHandle>,
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) fleet: Arc<FleetTracker>,
-    pub(crate) lines: Arc<EdgeConnections>,
+    pub(crate) connections: Arc<EdgeConnections>,
     pub(crate) publisher: Arc<ConfigPublisher>,
     pub(crate) store: Arc<RaftStore>,
     pub(crate) data_dir: Arc<std::path::Path>,
@@ -45,7 +45,7 @@ pub(crate) struct EdgeHandler {
 }
 
 /// Returns the client certificate of a request.
-fn shown<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
+fn client_certificate<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
     request.extensions().get::<OriginalClient>()?.certificate.as_ref()
 }
 
@@ -58,17 +58,24 @@ fn certificate_error(error: &CaError) -> Status {
 
 impl EdgeHandler {
     /// Starts a node's subscription. Its messages are sent as [`frames`].
-    pub(crate) fn subscribed(
+    pub(crate) fn start_subscription(
         &self,
         request: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<http::Response<Body>, Status> {
-        let CallingNode { name, key, enrolled: node } = auth::node(&request)?;
+        let CallingNode { name, key, enrolled: node } = auth::calling_node(&request)?;
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
-        let Self { leader, keys, fleet, lines, publisher, store, data_dir, .. } = self;
-        let services =
-            SubscriptionServices { leader, keys, fleet, lines, publisher, store, data_dir };
+        let Self { leader, keys, fleet, connections: lines, publisher, store, data_dir, .. } = self;
+        let services = SubscriptionServices {
+            leader,
+            keys,
+            fleet,
+            connections: lines,
+            publisher,
+            store,
+            data_dir,
+        };
         let subscription = Subscription::new(&services, who, sender);
         let stop = self.stop.clone();
         let incoming = request.into_inner();
@@ -78,30 +85,32 @@ impl EdgeHandler {
                 () = stop.cancelled() => {}
             }
         });
-        Ok(frames::response(stream))
+        Ok(frames::streaming_response(stream))
     }
 
     /// Authenticates a renewal request by the node's certificate or, if that has expired, by its
     /// key.
-    fn renewing(
+    fn authenticate_renewal(
         &self,
         request: &Request<v1::RenewRequest>,
     ) -> Result<(EdgeId, FleetNode, SigningRequest), Status> {
         let v1::RenewRequest { csr_pem, name } = request.get_ref();
-        let read = || SigningRequest::read(csr_pem).map_err(|e| certificate_error(&e));
-        if shown(request).is_some() || name.is_empty() {
+        let read = || SigningRequest::from_pem(csr_pem).map_err(|e| certificate_error(&e));
+        if client_certificate(request).is_some() || name.is_empty() {
             let CallingNode { name, enrolled: node, .. } =
-                CallingNode::of(shown(request), &self.leader.state())?;
+                CallingNode::from_certificate(client_certificate(request), &self.leader.state())?;
             return Ok((name, node, read()?));
         }
-        let name: EdgeId = id("name", name)?;
+        let name: EdgeId = parse_id("name", name)?;
         let state = self.leader.state();
         let signing = read()?;
         // C6: the request is signed by the key that the name is bound to, which only that node
         // holds.
         match state.nodes.get(&name) {
-            Some(node) if node.key == Some(signing.key()) => Ok((name, node.clone(), signing)),
-            _ => Err(not_enrolled(&state, &name, &signing.key())),
+            Some(node) if node.key == Some(signing.key_digest()) => {
+                Ok((name, node.clone(), signing))
+            }
+            _ => Err(not_enrolled_error(&state, &name, &signing.key_digest())),
         }
     }
 
@@ -110,10 +119,10 @@ impl EdgeHandler {
         name: EdgeId,
         command: Command,
     ) -> Result<crate::leader::CommandOutcome, Status> {
-        self.leader.submit(ActorName::Node(name), command).await.map_err(|e| status(&e))
+        self.leader.submit(ActorName::Node(name), command).await.map_err(|e| to_status(&e))
     }
 
-    fn certificate(
+    fn certificate_reply(
         &self,
         keys: &KeySet,
         certificate_pem: String,
@@ -125,7 +134,7 @@ impl EdgeHandler {
             ca_pem: keys.trusted_pem.clone(),
             expires_at_micros: expires_at.0,
             config_key_id: keys.current.config.id.clone(),
-            config_key: keys.current.config.public(),
+            config_key: keys.current.config.public_key(),
             event: event.0,
             key_version: keys.version(),
         }
@@ -134,15 +143,15 @@ impl EdgeHandler {
     /// Returns true if `host_name` is one of the control plane's own names, other than loopback.
     /// Node certificates are also server certificates, so a node with such a name could impersonate
     /// the control plane to browsers, which do not check roles.
-    fn is_ours(&self, host_name: &str) -> bool {
+    fn is_own_host_name(&self, host_name: &str) -> bool {
         let ours = |own: &String| host_names::canonical(own) == host_name;
         !host_names::is_loopback(host_name) && self.own_host_names.iter().any(ours)
     }
 
     /// Validates the host names that a node requests and returns them in canonical form.
-    fn host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
+    fn validate_host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
         let names = host_names::checked(asked).map_err(|refusal| invalid(&refusal))?;
-        match names.iter().find(|name| self.is_ours(name)) {
+        match names.iter().find(|name| self.is_own_host_name(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
                 "{name} is the control plane's own name; choose another host name for the node or, if both run on one machine, set shares_host = true for the control plane"
@@ -151,8 +160,13 @@ impl EdgeHandler {
     }
 
     /// Returns the id of the approval that this edge's session joined with idempotency key `key`.
-    fn own_approval(&self, name: &EdgeId, text: &str, key: &str) -> Result<ApprovalId, Status> {
-        let id: ApprovalId = id("id", text)?;
+    fn session_approval_id(
+        &self,
+        name: &EdgeId,
+        text: &str,
+        key: &str,
+    ) -> Result<ApprovalId, Status> {
+        let id: ApprovalId = parse_id("id", text)?;
         match self.leader.state().seat(name, key, Some(&id)) {
             Some((approval, _)) => Ok(approval.id.clone()),
             None => Err(Status::not_found(format!("{name} has no approval {id}"))),
@@ -174,55 +188,65 @@ impl EdgeService for EdgeHandler {
         self.leader
             .state()
             .join_token(&token_hash, self.leader.log_time())
-            .map_err(|e| status(&e.into()))?;
-        let kind = convert::node_kind(kind)?;
-        let name: EdgeId = id("name", &name)?;
-        let host_names = self.host_names(&host_names)?;
+            .map_err(|e| to_status(&e.into()))?;
+        let kind = convert::parse_node_kind(kind)?;
+        let name: EdgeId = parse_id("name", &name)?;
+        let host_names = self.validate_host_names(&host_names)?;
         // Signed first: a request that cannot be signed must not use up the token.
-        let signing = SigningRequest::read(&csr_pem).map_err(|e| certificate_error(&e))?;
+        let signing = SigningRequest::from_pem(&csr_pem).map_err(|e| certificate_error(&e))?;
         let subject = CertificateSubject::Node(kind, name.clone());
         let keys = self.keys.get();
         let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
-        let certificate_expires_at = now.plus(subject.certificate_valid());
+        let certificate_expires_at = now.plus(subject.certificate_lifetime());
         let command = Command::Fleet(fleet::FleetCommand::Enroll {
             token_hash,
             name: name.clone(),
             kind,
-            environment: convert::environment(&environment)?,
+            environment: convert::parse_environment(&environment)?,
             host_names,
             certificate_expires_at,
-            key: signing.key(),
+            key: signing.key_digest(),
         });
         let enrolled = self.submit(name, command).await?;
-        Ok(Response::new(self.certificate(&keys, signed, certificate_expires_at, enrolled.last)))
+        Ok(Response::new(self.certificate_reply(
+            &keys,
+            signed,
+            certificate_expires_at,
+            enrolled.last,
+        )))
     }
 
     async fn renew(
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let (name, node, signing) = self.renewing(&request)?;
+        let (name, node, signing) = self.authenticate_renewal(&request)?;
         let now = self.leader.now();
         let subject = CertificateSubject::Node(node.kind, name.clone());
         // Earlier versions stored host names without canonicalizing them.
         let kept = node.host_names.iter().map(|name| host_names::canonical(name));
-        let host_names: Vec<String> = kept.filter(|name| !self.is_ours(name)).collect();
+        let host_names: Vec<String> = kept.filter(|name| !self.is_own_host_name(name)).collect();
         let keys = self.keys.get();
         let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
-        let certificate_expires_at = now.plus(subject.certificate_valid());
+        let certificate_expires_at = now.plus(subject.certificate_lifetime());
         let command = Command::Fleet(fleet::FleetCommand::RenewNode {
             certificate_expires_at,
-            key: signing.key(),
+            key: signing.key_digest(),
         });
         let renewed = self.submit(name, command).await?;
-        Ok(Response::new(self.certificate(&keys, signed, certificate_expires_at, renewed.last)))
+        Ok(Response::new(self.certificate_reply(
+            &keys,
+            signed,
+            certificate_expires_at,
+            renewed.last,
+        )))
     }
 
     type SubscribeStream = WatchStream<v1::ControlToEdge>;
 
-    /// Never called: the router sends this call to [`EdgeHandler::subscribed`].
+    /// Never called: the router sends this call to [`EdgeHandler::start_subscription`].
     async fn subscribe(
         &self,
         _: Request<Streaming<v1::EdgeToControl>>,
@@ -234,8 +258,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ReportClassificationRequest>,
     ) -> Result<Response<v1::ReportClassificationReply>, Status> {
-        let name = auth::node(&request)?.name;
-        let command = convert::report_classification(request.into_inner())?;
+        let name = auth::calling_node(&request)?.name;
+        let command = convert::parse_tag_report(request.into_inner())?;
         let epoch = self.submit(name, command).await?.epoch.0;
         Ok(Response::new(v1::ReportClassificationReply { epoch }))
     }
@@ -244,19 +268,19 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ApprovalRequest>,
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
-        let name = auth::node(&request)?.name;
+        let name = auth::calling_node(&request)?.name;
         let wire = request.into_inner();
         let (change, place, places_after) =
             (wire.change_id.clone(), wire.position, wire.following_statements);
-        let request = Box::new(convert_approvals::approval_request(wire)?);
+        let request = Box::new(convert_approvals::parse_approval_request(wire)?);
         let command = if change.is_empty() {
-            let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
+            let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
             Command::Approvals(approvals::ApprovalCommand::RequestApproval {
                 id,
                 request: request.clone(),
             })
         } else {
-            let change = convert::id("change", &change)?;
+            let change = convert::parse_id("change", &change)?;
             Command::Approvals(approvals::ApprovalCommand::RunOfChange {
                 change,
                 place,
@@ -284,24 +308,28 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::WatchApprovalRequest>,
     ) -> Result<Response<Self::WatchApprovalStream>, Status> {
-        let name = auth::node(&request)?.name;
+        let name = auth::calling_node(&request)?.name;
         let v1::WatchApprovalRequest { id, idempotency_key: key } = request.into_inner();
-        let id = self.own_approval(&name, &id, &key)?;
+        let id = self.session_approval_id(&name, &id, &key)?;
         let place = watch_streams::WaiterKey { edge: name, key, id };
-        Ok(Response::new(watch_streams::seat(place, self.leader.watch(), self.stop.clone())))
+        Ok(Response::new(watch_streams::stream_waiter_status(
+            place,
+            self.leader.watch(),
+            self.stop.clone(),
+        )))
     }
 
     async fn use_grant(
         &self,
         request: Request<v1::UseGrantRequest>,
     ) -> Result<Response<v1::UseGrantReply>, Status> {
-        let name = auth::node(&request)?.name;
+        let name = auth::calling_node(&request)?.name;
         // E5: the digest covers the basis of the grant, so the current epoch does not matter.
         let using = request.into_inner();
         let v1::UseGrantRequest { id, binding_digest, epoch: _, idempotency_key: key, end_is_told } =
             using;
-        let id = self.own_approval(&name, &id, &key)?;
-        let binding_digest = convert::digest(&binding_digest)?;
+        let id = self.session_approval_id(&name, &id, &key)?;
+        let binding_digest = convert::parse_digest(&binding_digest)?;
         let command = Command::Approvals(approvals::ApprovalCommand::UseGrant {
             id: id.clone(),
             key,
@@ -320,9 +348,9 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::CancelApprovalRequest>,
     ) -> Result<Response<v1::CancelApprovalReply>, Status> {
-        let name = auth::node(&request)?.name;
+        let name = auth::calling_node(&request)?.name;
         let v1::CancelApprovalRequest { id, reason, idempotency_key: key } = request.into_inner();
-        let id = self.own_approval(&name, &id, &key)?;
+        let id = self.session_approval_id(&name, &id, &key)?;
         self.submit(
             name,
             Command::Approvals(approvals::ApprovalCommand::CancelApproval { id, key, reason }),
@@ -335,9 +363,9 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::FinishApprovalRequest>,
     ) -> Result<Response<v1::FinishApprovalReply>, Status> {
-        let name = auth::node(&request)?.name;
+        let name = auth::calling_node(&request)?.name;
         let v1::FinishApprovalRequest { id, idempotency_key: key } = request.into_inner();
-        let one = (!id.is_empty()).then(|| self.own_approval(&name, &id, &key));
+        let one = (!id.is_empty()).then(|| self.session_approval_id(&name, &id, &key));
         let command = Command::Approvals(approvals::ApprovalCommand::FinishApproval {
             id: one.transpose()?,
             key,
@@ -350,7 +378,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ReportDeploymentRequest>,
     ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
-        let (name, id) = (auth::node(&request)?.name, convert::id("id", &request.get_ref().id)?);
+        let (name, id) =
+            (auth::calling_node(&request)?.name, convert::parse_id("id", &request.get_ref().id)?);
         let report =
             serde_json::from_str(&request.get_ref().report_json).map_err(convert::invalid)?;
         let command = approvals::deployments::DeploymentCommand::Report(report);
@@ -362,7 +391,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::SuspendTemplateRequest>,
     ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
-        let (name, id) = (auth::node(&request)?.name, id("id", &request.get_ref().id)?);
+        let (name, id) =
+            (auth::calling_node(&request)?.name, parse_id("id", &request.get_ref().id)?);
         self.submit(name, approvals::ApprovalCommand::SuspendTemplate { id }.into()).await?;
         Ok(Response::new(v1::SuspendTemplateReply {}))
     }
@@ -371,8 +401,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::FindApprovalsRequest>,
     ) -> Result<Response<v1::FindApprovalsReply>, Status> {
-        let (edge, state) = (auth::node(&request)?.name, self.leader.state());
-        let approvals = grpc::approvals::of_session(&state, &edge, request.get_ref());
+        let (edge, state) = (auth::calling_node(&request)?.name, self.leader.state());
+        let approvals = grpc::approvals::session_approvals(&state, &edge, request.get_ref());
         Ok(Response::new(v1::FindApprovalsReply { approvals }))
     }
 }

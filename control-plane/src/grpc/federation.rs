@@ -14,7 +14,7 @@ use writ_proto::v1::federation_change::Change;
 use writ_proto::v1::federation_setting::Kind;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, invalid, some};
+use crate::convert::{invalid, parse_id, required};
 use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
 use crate::grpc::admin_handler::{AdminHandler, submit_reply};
 
@@ -58,10 +58,10 @@ impl AdminHandler {
         request: v1::StartLoginRequest,
     ) -> Result<v1::StartLoginReply, Status> {
         let v1::StartLoginRequest { provider, callback_port, fresh, console } = request;
-        let provider = non_empty(provider).map(|name| id("provider", &name)).transpose()?;
+        let provider = non_empty(provider).map(|name| parse_id("provider", &name)).transpose()?;
         let flow = match u16::try_from(callback_port).map_err(invalid)? {
             _ if !console.is_empty() => {
-                let redirect = format!("{}/login/callback", self.console_of(&console)?);
+                let redirect = format!("{}/login/callback", self.verify_console_proof(&console)?);
                 LoginFlow::Browser { redirect, fresh }
             }
             0 => LoginFlow::Device,
@@ -97,8 +97,8 @@ impl AdminHandler {
     ) -> Result<v1::SubmitReply, Status> {
         let command = self.parse_trust_change(request)?.into();
         // Decide first, so that only an administrator can make this node contact a URL.
-        if self.is_acceptable(caller, &command) {
-            self.check_remote(&command, None).await?;
+        if self.can_run_command(caller, &command) {
+            self.check_remote_server(&command, None).await?;
         }
         Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
     }
@@ -108,18 +108,18 @@ impl AdminHandler {
         request: v1::FederationChange,
     ) -> Result<FederationCommand, Status> {
         let remove = |removal| FederationCommand::RemoveTrust { removal };
-        Ok(match some("change", request.change)? {
+        Ok(match required("change", request.change)? {
             Change::Add(trust) => {
                 FederationCommand::AddTrust { trust: Box::new(self.parse_trust(trust)?) }
             }
             Change::RemoveProvider(name) => {
-                remove(TrustRemoval::Provider { name: id("name", &name)? })
+                remove(TrustRemoval::Provider { name: parse_id("name", &name)? })
             }
             Change::RemoveWorkload(name) => {
-                remove(TrustRemoval::Workload { name: id("name", &name)? })
+                remove(TrustRemoval::Workload { name: parse_id("name", &name)? })
             }
             Change::RemoveScimToken(name) => {
-                remove(TrustRemoval::ScimToken { provider: id("provider", &name)? })
+                remove(TrustRemoval::ScimToken { provider: parse_id("provider", &name)? })
             }
             Change::RemoveMapping(wire) => {
                 let (provider, mapping) = parse_mapping(wire)?;
@@ -129,26 +129,29 @@ impl AdminHandler {
     }
 
     fn parse_trust(&self, wire: v1::FederationSetting) -> Result<Trust, Status> {
-        Ok(match some("trust", wire.kind)? {
+        Ok(match required("trust", wire.kind)? {
             Kind::Provider(provider) => self.parse_provider(provider)?,
             Kind::Mapping(wire) => {
                 let (provider, mapping) = parse_mapping(wire)?;
                 Trust::Mapping { provider, mapping }
             }
             Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service }) => {
-                let (issuer, service) = (parse_issuer(issuer)?, id("service", &service)?);
+                let (issuer, service) = (parse_issuer(issuer)?, parse_id("service", &service)?);
                 let rule =
                     WorkloadRule { issuer, audience, claims: ClaimConditions(claims), service };
-                Trust::Workload { name: id("name", &name)?, rule }
+                Trust::Workload { name: parse_id("name", &name)?, rule }
             }
             Kind::ScimToken(v1::ScimToken { provider, sha256 }) => {
                 let hash = sha256.try_into().map_err(|_| invalid("sha256 must be 32 bytes"))?;
-                Trust::ScimToken { provider: id("provider", &provider)?, hash: EventHash(hash) }
+                Trust::ScimToken {
+                    provider: parse_id("provider", &provider)?,
+                    hash: EventHash(hash),
+                }
             }
             Kind::Link(v1::AccountLink { provider, subject, user }) => Trust::Link {
-                provider: id("provider", &provider)?,
+                provider: parse_id("provider", &provider)?,
                 subject,
-                user: id("user", &user)?,
+                user: parse_id("user", &user)?,
             },
         })
     }
@@ -182,7 +185,7 @@ impl AdminHandler {
             required_claims: ClaimConditions(required_claims),
             client_id: defaults.client_id,
         };
-        Ok(Trust::Provider { name: id("name", &name)?, settings })
+        Ok(Trust::Provider { name: parse_id("name", &name)?, settings })
     }
 }
 
@@ -191,7 +194,7 @@ fn non_empty(text: String) -> Option<String> {
 }
 
 fn parse_issuer(wire: Option<v1::TokenIssuer>) -> Result<TokenIssuer, Status> {
-    let v1::TokenIssuer { url, ca_pem } = some("issuer", wire)?;
+    let v1::TokenIssuer { url, ca_pem } = required("issuer", wire)?;
     let ca_pem = non_empty(ca_pem);
     if let Some(pem) = &ca_pem {
         // This also keeps a private key in the same file out of the log.
@@ -202,7 +205,10 @@ fn parse_issuer(wire: Option<v1::TokenIssuer>) -> Result<TokenIssuer, Status> {
 
 fn parse_mapping(wire: v1::GroupMapping) -> Result<(ProviderName, GroupMapping), Status> {
     let v1::GroupMapping { provider, provider_group, group } = wire;
-    Ok((id("provider", &provider)?, GroupMapping { provider_group, group: id("group", &group)? }))
+    Ok((
+        parse_id("provider", &provider)?,
+        GroupMapping { provider_group, group: parse_id("group", &group)? },
+    ))
 }
 
 /// Lists the providers, their SCIM tokens and mappings, and the workload rules.

@@ -43,12 +43,12 @@ pub(crate) struct GuardedHandlers {
 #[derive(Clone)]
 pub(crate) struct CallGuard {
     pub(crate) handlers: Arc<GuardedHandlers>,
-    pub(crate) logins: Arc<crate::auth::login_limit::LoginCallLimit>,
-    pub(crate) relay: Arc<LeaderForwarder>,
-    pub(crate) strangers: Arc<UnauthenticatedConnections>,
+    pub(crate) login_limit: Arc<crate::auth::login_limit::LoginCallLimit>,
+    pub(crate) forwarder: Arc<LeaderForwarder>,
+    pub(crate) unauthenticated: Arc<UnauthenticatedConnections>,
 }
 
-fn presented(request: &http::Request<Body>) -> PresentedCredentials {
+fn presented_credentials(request: &http::Request<Body>) -> PresentedCredentials {
     let client = request.extensions().get::<OriginalClient>();
     let certificate = client.map_or_else(|| peer_certificate(request), |it| it.certificate.clone());
     PresentedCredentials {
@@ -57,7 +57,7 @@ fn presented(request: &http::Request<Body>) -> PresentedCredentials {
     }
 }
 
-fn unlisted() -> Status {
+fn unknown_method_error() -> Status {
     Status::unimplemented("the control plane has no such method; it may be older than this client")
 }
 
@@ -66,14 +66,17 @@ fn refuse(status: Status) -> GrpcResponseFuture {
 }
 
 impl CallGuard {
-    fn admit(&self, mut request: http::Request<Body>) -> Result<GrpcResponseFuture, Status> {
-        let operation = operations::find(request.uri().path()).ok_or_else(unlisted)?;
+    fn admit_request(
+        &self,
+        mut request: http::Request<Body>,
+    ) -> Result<GrpcResponseFuture, Status> {
+        let operation = operations::find(request.uri().path()).ok_or_else(unknown_method_error)?;
         let (authenticator, is_local) =
             (&self.handlers.authenticator, operation.routing == Routing::Local);
         if !is_local {
-            self.relay.note(&mut request)?;
+            self.forwarder.identify_client(&mut request)?;
         }
-        let sender = || authenticator.authenticate(operation, &presented(&request));
+        let sender = || authenticator.authenticate(operation, &presented_credentials(&request));
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
         let peer = connection.and_then(|it| it.get_ref().remote_addr());
         // The node that received a forwarded call has counted it.
@@ -84,15 +87,15 @@ impl CallGuard {
             .or_else(writ_node::client_address::of_http_request)
             .filter(|_| !is_forwarded)
         {
-            self.logins.admit(operation, client, std::time::Instant::now())?;
+            self.login_limit.admit(operation, client, std::time::Instant::now())?;
         }
-        if let Some(address) = peer.filter(|it| self.strangers.has(*it)) {
+        if let Some(address) = peer.filter(|it| self.unauthenticated.has(*it)) {
             // Only an authenticated connection may stay open.
             match sender() {
                 Ok(RequestSender::Principal(caller)) if caller.delegation().is_none() => {
-                    self.strangers.knows(address)
+                    self.unauthenticated.knows(address)
                 }
-                Ok(RequestSender::Machine(_)) => self.strangers.knows(address),
+                Ok(RequestSender::Machine(_)) => self.unauthenticated.knows(address),
                 _ => {}
             }
         }
@@ -105,7 +108,7 @@ impl CallGuard {
         let mut call = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
         Ok(match is_local {
             true => call.call(request),
-            false => self.relay.answer(
+            false => self.forwarder.serve_or_forward(
                 call,
                 request,
                 (operation.routing, size.bytes() + MESSAGE_HEADER_BYTES),
@@ -124,7 +127,7 @@ impl Service<http::Request<Body>> for CallGuard {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> GrpcResponseFuture {
-        self.admit(request).unwrap_or_else(refuse)
+        self.admit_request(request).unwrap_or_else(refuse)
     }
 }
 
@@ -152,11 +155,11 @@ impl AuthorizingService {
             "ClusterService" => ClusterServiceServer::from_arc(Arc::clone(cluster))
                 .max_decoding_message_size(bytes)
                 .call(request),
-            "EdgeService" => edge_router::call(edges, bytes, request),
+            "EdgeService" => edge_router::serve_call(edges, bytes, request),
             "ReplicationService" => ReplicationServiceServer::from_arc(Arc::clone(replication))
                 .max_decoding_message_size(bytes)
                 .call(request),
-            _ => refuse(unlisted()),
+            _ => refuse(unknown_method_error()),
         }
     }
 }
@@ -171,7 +174,7 @@ impl Service<http::Request<Body>> for AuthorizingService {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> GrpcResponseFuture {
-        let (service, presented) = (self.clone(), presented(&request));
+        let (service, presented) = (self.clone(), presented_credentials(&request));
         Box::pin(async move {
             match service.handlers.authenticator.authorize(service.operation, &presented).await {
                 Ok(sender) => {

@@ -8,7 +8,7 @@ use writ_proto::v1;
 
 use crate::auth::caller::Caller;
 use crate::convert;
-use crate::convert::id;
+use crate::convert::parse_id;
 use crate::grpc::admin_handler::AdminHandler;
 
 /// Default lifetime of a join token.
@@ -21,14 +21,15 @@ impl AdminHandler {
         request: v1::IssueJoinTokenRequest,
     ) -> Result<v1::IssueJoinTokenReply, Status> {
         let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } = request;
-        let replaces = (!replaces.is_empty()).then(|| id("replaces", &replaces)).transpose()?;
+        let replaces =
+            (!replaces.is_empty()).then(|| parse_id("replaces", &replaces)).transpose()?;
         let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
-        let join_token = self.keys.secret("writ-join", &self.ids);
+        let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let command = FleetCommand::IssueJoinToken {
             hash: EventHash::of(join_token.as_bytes()),
-            kind: convert::node_kind(kind)?,
-            environment: convert::environment(&environment)?,
+            kind: convert::parse_node_kind(kind)?,
+            environment: convert::parse_environment(&environment)?,
             expires_at,
             replaces,
         };

@@ -33,7 +33,7 @@ use crate::ids::{IdGenerator, REQUEST, RequestDigest, RequestId};
 use crate::operations::Routing;
 use crate::pki::ca::CertificateSubject;
 use crate::raft::Raft;
-use crate::raft::cluster_view::{ClusterView, majority_heard, until};
+use crate::raft::cluster_view::{ClusterView, time_since_quorum_ack, wait_until};
 use crate::raft::peer_connector::{CertificateStamp, PeerConnector, REQUESTS_PER_CONNECTION};
 
 /// Time that a request waits for a leader to be elected.
@@ -100,14 +100,14 @@ pub(crate) fn peer_certificate(request: &http::Request<Body>) -> Option<Certific
 impl OriginalClient {
     /// Identifies the client of `request` and stores it as an extension. C6: only a node that holds
     /// the same `log` and has not been removed may forward requests for others.
-    fn note(
+    fn attach_to_request(
         request: &mut http::Request<Body>,
         log: &str,
         removed: &BTreeSet<u64>,
     ) -> Result<(), Status> {
         let own = peer_certificate(request);
         let passed_on = request.headers_mut().remove(CLIENT_HEADER);
-        let by_node = match own.as_ref().and_then(CertificateSubject::of) {
+        let by_node = match own.as_ref().and_then(CertificateSubject::from_certificate) {
             Some(CertificateSubject::ControlPlane(id)) if removed.contains(&id) => {
                 return Err(Status::permission_denied(format!("node {id} was removed")));
             }
@@ -152,29 +152,29 @@ impl ForwardedBody {
 
 /// A connection to another node, for forwarded requests.
 pub(crate) struct ForwardingChannel {
-    to: u64,
+    node_id: u64,
     address: String,
     channel: Channel,
     stamp: CertificateStamp,
     /// Cloned once for each request in flight.
-    requests: Arc<()>,
+    in_flight: Arc<()>,
 }
 
 /// Routes each request to the local service or to the leader.
 pub(crate) struct LeaderForwarder {
-    pub(crate) nodes: PeerConnector,
+    pub(crate) connector: PeerConnector,
     pub(crate) raft: Raft,
-    pub(crate) standing: watch::Receiver<ClusterView>,
+    pub(crate) view: watch::Receiver<ClusterView>,
     pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) ids: IdGenerator,
-    pub(crate) open: Mutex<Vec<ForwardingChannel>>,
+    pub(crate) channels: Mutex<Vec<ForwardingChannel>>,
     /// The last term in which this node, as the leader, had applied all earlier acknowledged
     /// writes.
-    pub(crate) caught_up: AtomicU64,
+    pub(crate) caught_up_term: AtomicU64,
     pub(crate) stop: CancellationToken,
 }
 
-fn nobody_leads(standing: &ClusterView) -> Status {
+fn no_leader_error(standing: &ClusterView) -> Status {
     let (voters, all) = (standing.voters.len() / 2 + 1, standing.voters.len());
     Status::unavailable(format!(
         "the control plane has no leader: {voters} of {all} voters must be able to reach each other; see `writ cluster status`"
@@ -182,14 +182,18 @@ fn nobody_leads(standing: &ClusterView) -> Status {
 }
 
 /// Returns true if a majority has recently acknowledged this node.
-fn is_heard(raft: &Raft) -> bool {
-    majority_heard(raft).is_some_and(|ago| ago < MAJORITY_HEARD_WITHIN)
+fn has_recent_quorum(raft: &Raft) -> bool {
+    time_since_quorum_ack(raft).is_some_and(|ago| ago < MAJORITY_HEARD_WITHIN)
 }
 
 /// Returns the deduplication key of a request: a hash of the sender's request id, the path, the
 /// credentials and the body. C6: the result of one request must never be returned for a different
 /// request that was not decided.
-fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) -> RequestDigest {
+fn request_digest(
+    parts: &http::request::Parts,
+    client: &OriginalClient,
+    body: &[u8],
+) -> RequestDigest {
     let mut hash = Sha256::new();
     let said = parts.headers.get(http::header::AUTHORIZATION);
     for part in [
@@ -202,7 +206,8 @@ fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) 
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    RequestDigest::of(hash).under(request_id(&parts.headers).unwrap_or_default())
+    RequestDigest::from_hasher(hash)
+        .with_idempotency_key(request_id(&parts.headers).unwrap_or_default())
 }
 
 /// Returns the id that the sender assigned to the request for retries.
@@ -212,7 +217,7 @@ fn request_id(headers: &http::HeaderMap) -> Option<&str> {
 }
 
 /// Reads a request's whole body, up to `bytes_max` bytes.
-async fn whole(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     let too_large =
         |_| Status::out_of_range(format!("the request exceeds the limit of {bytes_max} bytes"));
     Ok(Limited::new(body, bytes_max).collect().await.map_err(too_large)?.to_bytes())
@@ -220,12 +225,16 @@ async fn whole(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
 
 impl LeaderForwarder {
     /// Identifies the client of `request` and stores it as an extension.
-    pub(crate) fn note(&self, request: &mut http::Request<Body>) -> Result<(), Status> {
-        OriginalClient::note(request, &self.nodes.own.log, &self.state.borrow().log.nodes.removed)
+    pub(crate) fn identify_client(&self, request: &mut http::Request<Body>) -> Result<(), Status> {
+        OriginalClient::attach_to_request(
+            request,
+            &self.connector.identity.log,
+            &self.state.borrow().log.nodes.removed,
+        )
     }
 
     /// Serves `request` with `service` if this node is the leader, and forwards it otherwise.
-    pub(crate) fn answer<S>(
+    pub(crate) fn serve_or_forward<S>(
         self: &Arc<Self>,
         mut service: S,
         request: http::Request<Body>,
@@ -236,27 +245,28 @@ impl LeaderForwarder {
     {
         let relay = Arc::clone(self);
         let is_stream = routing == Routing::LeaderStream;
-        if self.standing.borrow().is_alone() {
+        if self.view.borrow().is_single_node() {
             return Box::pin(async move {
                 let answer = match is_stream || request_id(request.headers()).is_none() {
                     true => service.call(request).await,
                     false => {
-                        let answer = relay.alone(&mut service, request, bytes_max).await;
+                        let answer =
+                            relay.serve_single_node(&mut service, request, bytes_max).await;
                         Ok(answer.unwrap_or_else(Status::into_http))
                     }
                 };
                 // While the response streams, other nodes may join and take over leadership.
-                let gone = relay.leads_no_more(relay.nodes.own.id);
-                answer.map(|answer| ended_by(answer, gone, Arc::default()))
+                let gone = relay.wait_for_leader_change(relay.connector.identity.id);
+                answer.map(|answer| abort_response_when(answer, gone, Arc::default()))
             });
         }
         Box::pin(async move {
-            let answer = relay.find(service, request, (routing, bytes_max)).await;
+            let answer = relay.route_to_leader(service, request, (routing, bytes_max)).await;
             Ok(answer.unwrap_or_else(Status::into_http))
         })
     }
 
-    async fn find<S>(
+    async fn route_to_leader<S>(
         &self,
         mut service: S,
         request: http::Request<Body>,
@@ -270,7 +280,7 @@ impl LeaderForwarder {
         let mut asked = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
-            ForwardedBody::Whole(whole(body, bytes_max).await?)
+            ForwardedBody::Whole(read_body(body, bytes_max).await?)
         };
         let is_status = routing == Routing::LeaderOrLocal && !client.relayed;
         let give_up = match request_id(&parts.headers) {
@@ -280,30 +290,31 @@ impl LeaderForwarder {
         };
         let give_up = Instant::now() + give_up;
         if request_id(&parts.headers).is_none() {
-            let id = http::HeaderValue::from_str(&self.ids.secret("req"));
+            let id = http::HeaderValue::from_str(&self.ids.new_secret("req"));
             parts.headers.insert(
                 REQUEST_HEADER,
                 id.map_err(|_| Status::internal("could not create a request id"))?,
             );
         }
         let id = match &asked {
-            ForwardedBody::Whole(body) => known_by(&parts, &client, body),
+            ForwardedBody::Whole(body) => request_digest(&parts, &client, body),
             // A stream is never retried.
             ForwardedBody::Stream(_) => {
-                RequestDigest::of(Sha256::new_with_prefix(self.ids.secret("stream")))
+                RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
             }
         };
-        let answer = self.ask(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
+        let answer =
+            self.try_leaders(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
         if !is_status || !is_lost(&answer) {
             return Ok(answer);
         }
         parts.extensions.insert(NoLeaderMarker);
         let request = http::Request::from_parts(parts, asked.body());
-        Ok(self.here(&mut service, request, &id).await)
+        Ok(self.serve_locally(&mut service, request, &id).await)
     }
 
     /// Tries successive leaders until one replies or `give_up` is reached.
-    async fn ask<S>(
+    async fn try_leaders<S>(
         &self,
         service: &mut S,
         (parts, asked, id): (&http::request::Parts, &mut ForwardedBody, &RequestDigest),
@@ -315,27 +326,27 @@ impl LeaderForwarder {
     {
         let mut fate = RetryOutcome::default();
         loop {
-            let leader = match self.leader(give_up, client.relayed).await {
+            let leader = match self.wait_for_leader(give_up, client.relayed).await {
                 Ok(leader) => leader,
                 Err(status) => return fate.tell(status.into_http()),
             };
             let request = http::Request::from_parts(parts.clone(), asked.body());
             let answer = async {
-                match leader == self.nodes.own.id {
-                    true => self.here_as_leader(service, request, id).await,
-                    false => self.there(leader, client, request).await,
+                match leader == self.connector.identity.id {
+                    true => self.serve_as_leader(service, request, id).await,
+                    false => self.forward_to_leader(leader, client, request).await,
                 }
             };
             let answer = tokio::select! {
                 answer = answer => answer.unwrap_or_else(Status::into_http),
-                () = self.leads_no_more(leader) => unknown().into_http(),
+                () = self.wait_for_leader_change(leader) => unknown().into_http(),
             };
             if !is_lost(&answer) {
-                let (gone, stop) = (self.leads_no_more(leader), self.stop.clone());
+                let (gone, stop) = (self.wait_for_leader_change(leader), self.stop.clone());
                 let ends = async move {
                     tokio::select! { () = gone => {}, () = stop.cancelled() => {} }
                 };
-                return ended_by(answer, ends, Arc::default());
+                return abort_response_when(answer, ends, Arc::default());
             }
             fate.note(&answer);
             if client.relayed
@@ -350,27 +361,28 @@ impl LeaderForwarder {
 
     /// Returns a future that completes once `leader` is no longer the leader. It stays pending
     /// while this node is the only member.
-    fn leads_no_more(&self, leader: u64) -> impl Future<Output = ()> + Send + use<> {
-        let another =
-            move |standing: &ClusterView| !standing.is_alone() && standing.leader != Some(leader);
-        until(self.standing.clone(), another)
+    fn wait_for_leader_change(&self, leader: u64) -> impl Future<Output = ()> + Send + use<> {
+        let another = move |standing: &ClusterView| {
+            !standing.is_single_node() && standing.leader != Some(leader)
+        };
+        wait_until(self.view.clone(), another)
     }
 
     /// Waits for a leader and returns its id. Returns this node only once it has applied all writes
     /// acknowledged before its term.
-    async fn leader(&self, give_up: Instant, relayed: bool) -> Result<u64, Status> {
-        let mut standing = self.standing.clone();
+    async fn wait_for_leader(&self, give_up: Instant, relayed: bool) -> Result<u64, Status> {
+        let mut standing = self.view.clone();
         loop {
             let now = standing.borrow_and_update().clone();
-            if now.leads() {
-                let is_sure = self.caught_up.load(Ordering::Relaxed) == now.term;
-                if is_sure && is_heard(&self.raft) {
-                    return Ok(now.own);
+            if now.is_leader() {
+                let is_sure = self.caught_up_term.load(Ordering::Relaxed) == now.term;
+                if is_sure && has_recent_quorum(&self.raft) {
+                    return Ok(now.own_id);
                 }
-                if let Some(term) = self.confirmed_term().await {
-                    self.caught_up.store(term, Ordering::Relaxed);
+                if let Some(term) = self.confirm_leadership().await {
+                    self.caught_up_term.store(term, Ordering::Relaxed);
                     if term == now.term {
-                        return Ok(now.own);
+                        return Ok(now.own_id);
                     }
                 }
             } else if let Some(leader) = now.leader
@@ -380,7 +392,7 @@ impl LeaderForwarder {
             }
             // The forwarding node retries with its own view of the leader.
             if relayed || Instant::now() >= give_up {
-                return Err(nobody_leads(&now));
+                return Err(no_leader_error(&now));
             }
             let _ = tokio::time::timeout(AGAIN_AFTER, standing.changed()).await;
         }
@@ -388,14 +400,14 @@ impl LeaderForwarder {
 
     /// Confirms this node's leadership with a majority and returns the term. The state then
     /// contains every acknowledged write.
-    async fn confirmed_term(&self) -> Option<u64> {
+    async fn confirm_leadership(&self) -> Option<u64> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await.ok()?.ok()?;
         Some(confirmed.committed_leader_id().term)
     }
 
     /// Serves a request that has an id, on a single-node cluster.
-    async fn alone<S>(
+    async fn serve_single_node<S>(
         &self,
         service: &mut S,
         request: http::Request<Body>,
@@ -406,14 +418,14 @@ impl LeaderForwarder {
     {
         let (parts, body) = request.into_parts();
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
-        let body = whole(body, bytes_max).await?;
-        let id = known_by(&parts, &client, &body);
+        let body = read_body(body, bytes_max).await?;
+        let id = request_digest(&parts, &client, &body);
         let request = http::Request::from_parts(parts, Body::new(Full::new(body)));
-        Ok(self.here(service, request, &id).await)
+        Ok(self.serve_locally(service, request, &id).await)
     }
 
-    /// Serves a request locally. `id` is its deduplication key from [`known_by`].
-    async fn here<S>(
+    /// Serves a request locally. `id` is its deduplication key from [`request_digest`].
+    async fn serve_locally<S>(
         &self,
         service: &mut S,
         request: http::Request<Body>,
@@ -428,7 +440,7 @@ impl LeaderForwarder {
 
     /// Serves a request as the leader. A committed write proves leadership. Any other reply is
     /// returned only after leadership is confirmed, because a newer leader may have a newer state.
-    async fn here_as_leader<S>(
+    async fn serve_as_leader<S>(
         &self,
         service: &mut S,
         request: http::Request<Body>,
@@ -437,11 +449,11 @@ impl LeaderForwarder {
     where
         S: LocalService,
     {
-        let term = self.caught_up.load(Ordering::Relaxed);
+        let term = self.caught_up_term.load(Ordering::Relaxed);
         let id = RequestId::new(id);
         let Ok(response) = REQUEST.scope(id.clone(), service.call(request)).await;
         let is_certain = id.has_written() || is_lost(&response);
-        match is_certain || self.confirmed_term().await == Some(term) {
+        match is_certain || self.confirm_leadership().await == Some(term) {
             true => Ok(response),
             false => {
                 Err(Status::unavailable("the control plane's leader lost its majority; try again"))
@@ -449,52 +461,59 @@ impl LeaderForwarder {
         }
     }
 
-    async fn there(
+    async fn forward_to_leader(
         &self,
         leader: u64,
         client: &OriginalClient,
         mut request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Status> {
-        let (mut channel, place) = self.channel(leader)?;
+        let (mut channel, place) = self.acquire_channel(leader)?;
         let certificate = client.certificate.as_ref().map(hex::encode).unwrap_or_default();
-        let header = http::HeaderValue::from_str(&format!("{} {certificate}", self.nodes.own.log))
-            .map_err(|_| Status::internal("could not build the forwarding header"))?;
+        let header =
+            http::HeaderValue::from_str(&format!("{} {certificate}", self.connector.identity.log))
+                .map_err(|_| Status::internal("could not build the forwarding header"))?;
         request.headers_mut().insert(CLIENT_HEADER, header);
         request.extensions_mut().clear();
         let gone = |error: tonic::transport::Error| no_answer(&error);
         std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(gone)?;
         let response = channel.call(request).await.map_err(gone)?;
-        Ok(ended_by(response, std::future::pending(), place))
+        Ok(abort_response_when(response, std::future::pending(), place))
     }
 
     /// Returns a connection to node `id` with spare capacity, and a guard that counts the request
     /// against it.
-    fn channel(&self, id: u64) -> Result<(Channel, Arc<()>), Status> {
-        let address = self.standing.borrow().nodes.get(&id).cloned();
+    fn acquire_channel(&self, id: u64) -> Result<(Channel, Arc<()>), Status> {
+        let address = self.view.borrow().nodes.get(&id).cloned();
         let address =
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
-        let mut open = self.open.lock();
+        let mut open = self.channels.lock();
         // Requests in flight keep using the connections that are dropped here.
-        open.retain(|known| self.nodes.is_fresh(&known.stamp));
+        open.retain(|known| self.connector.is_fresh(&known.stamp));
         let has_room = |known: &&ForwardingChannel| {
-            let is_there = known.to == id && known.address == address;
-            is_there && Arc::strong_count(&known.requests) <= REQUESTS_PER_CONNECTION
+            let is_there = known.node_id == id && known.address == address;
+            is_there && Arc::strong_count(&known.in_flight) <= REQUESTS_PER_CONNECTION
         };
         if let Some(known) = open.iter().find(has_room) {
-            return Ok((known.channel.clone(), Arc::clone(&known.requests)));
+            return Ok((known.channel.clone(), Arc::clone(&known.in_flight)));
         }
-        let stamp = self.nodes.stamp();
-        let channel = self.nodes.channel(id, &address).map_err(Status::unavailable)?;
+        let stamp = self.connector.stamp();
+        let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
         let requests = Arc::new(());
         let place = Arc::clone(&requests);
-        open.push(ForwardingChannel { to: id, address, channel: channel.clone(), stamp, requests });
+        open.push(ForwardingChannel {
+            node_id: id,
+            address,
+            channel: channel.clone(),
+            stamp,
+            in_flight: requests,
+        });
         Ok((channel, place))
     }
 }
 
 /// Wraps `response` so that it ends with an error once `gone` completes, because a former leader's
 /// data may be stale. Holds `place` until the response ends.
-fn ended_by(
+fn abort_response_when(
     response: http::Response<Body>,
     gone: impl Future<Output = ()> + Send + 'static,
     place: Arc<()>,

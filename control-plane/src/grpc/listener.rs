@@ -37,10 +37,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The TLS configuration of the listener. Its certificate is replaced when the keys change, and
 /// before it expires.
 pub(crate) struct ListenerTls {
-    node: PeerConnector,
+    connector: PeerConnector,
     host_names: Vec<String>,
     acceptor: TlsAcceptor,
-    made: CertificateStamp,
+    stamp: CertificateStamp,
 }
 
 impl ListenerTls {
@@ -49,8 +49,9 @@ impl ListenerTls {
     pub(crate) fn new(node: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
         let failed = |e: rustls::Error| CaError::Authority(e.to_string());
         let (made, keys) = (node.stamp(), node.keys.get());
-        let subject = CertificateSubject::ControlPlane(node.own.id);
-        let own = keys.own.ca.own(&subject, &host_names, (node.clock)())?;
+        let subject = CertificateSubject::ControlPlane(node.identity.id);
+        let own =
+            keys.own_issuer.ca.issue_own_certificate(&subject, &host_names, (node.clock)())?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -61,12 +62,17 @@ impl ListenerTls {
         config.alpn_protocols = vec![b"h2".to_vec()];
         // No client resumes sessions, and issuing tickets would slow a fleet-wide reconnect.
         config.send_tls13_tickets = 0;
-        Ok(Self { node, host_names, acceptor: TlsAcceptor::from(Arc::new(config)), made })
+        Ok(Self {
+            connector: node,
+            host_names,
+            acceptor: TlsAcceptor::from(Arc::new(config)),
+            stamp: made,
+        })
     }
 
     fn acceptor(&mut self) -> &TlsAcceptor {
-        if !self.node.is_fresh(&self.made) {
-            match Self::new(self.node.clone(), self.host_names.clone()) {
+        if !self.connector.is_fresh(&self.stamp) {
+            match Self::new(self.connector.clone(), self.host_names.clone()) {
                 Ok(renewed) => *self = renewed,
                 Err(error) => tracing::error!(%error, "could not renew this node's certificate"),
             }
@@ -76,7 +82,7 @@ impl ListenerTls {
 }
 
 /// Creates the tracker of unauthenticated connections, which closes each one after `lifetime`.
-pub(crate) fn strangers(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
+pub(crate) fn unauthenticated_tracker(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
     UnauthenticatedConnections::new(STRANGERS_MAX, lifetime, TimeoutStart::Arrival)
 }
 
@@ -87,7 +93,7 @@ pub(crate) type AcceptedTlsStream = EvictableConnection<PrefaceTimeout<TlsStream
 /// it at once.
 ///
 /// C6: a connection ends when a rotation replaces its CA, together with its unfinished requests.
-fn admit(
+fn admit_connection(
     stream: TlsStream<TcpStream>,
     address: SocketAddr,
     keys: &ControlPlaneKeys,
@@ -97,10 +103,10 @@ fn admit(
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let stream = PrefaceTimeout::new(stream, preface_timeout);
     if keys.get().trusts(&chain) {
-        return Some(EvictableConnection::known(stream.until(keys.distrusted(chain))));
+        return Some(EvictableConnection::known(stream.until(keys.wait_until_distrusted(chain))));
     }
     if let Some(CertificateSubject::ControlPlane(id)) =
-        chain.first().and_then(CertificateSubject::of)
+        chain.first().and_then(CertificateSubject::from_certificate)
     {
         tracing::warn!(%address, "refused node {id}: its certificate is from a CA that has been replaced");
         return None;
@@ -111,7 +117,7 @@ fn admit(
 
 /// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
 /// services. A connection that then stays silent or does not authenticate is closed.
-pub(crate) fn incoming(
+pub(crate) fn accept_connections(
     listener: TcpListener,
     mut tls: ListenerTls,
     strangers: Arc<UnauthenticatedConnections>,
@@ -140,12 +146,12 @@ pub(crate) fn incoming(
             let _ = socket.set_nodelay(true);
             let handshake = handshakes.begin(tls.acceptor().accept(socket));
             let (sender, strangers) = (sender.clone(), Arc::clone(&strangers));
-            let keys = Arc::clone(&tls.node.keys);
+            let keys = Arc::clone(&tls.connector.keys);
             tokio::spawn(async move {
                 match handshake.await {
                     Some(Ok(stream)) => {
                         if let Some(stream) =
-                            admit(stream, address, &keys, &strangers, preface_timeout)
+                            admit_connection(stream, address, &keys, &strangers, preface_timeout)
                         {
                             let _ = sender.send(Ok(stream)).await;
                         }

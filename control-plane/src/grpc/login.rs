@@ -13,7 +13,7 @@ use writ_proto::v1;
 
 use crate::auth;
 use crate::auth::RequestSender;
-use crate::convert::{id, status};
+use crate::convert::{parse_id, to_status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
 
@@ -27,12 +27,12 @@ impl AdminHandler {
         request: tonic::Request<v1::InviteRequest>,
     ) -> Result<v1::InviteReply, Status> {
         let v1::InviteRequest { principal, valid_ms } = request.get_ref().clone();
-        let principal: PrincipalId = id("principal", &principal)?;
+        let principal: PrincipalId = parse_id("principal", &principal)?;
         let caller = match request.extensions().get() {
             Some(RequestSender::Machine(invited)) if *invited == principal => None,
             _ => Some(auth::caller(&request)?),
         };
-        let invitation = self.keys.secret("writ-invitation", &self.ids);
+        let invitation = self.keys.derive_secret("writ-invitation", &self.ids);
         let hash = EventHash::of(invitation.as_bytes());
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
         let expires_at = self.leader.log_time().plus(valid);
@@ -43,7 +43,9 @@ impl AdminHandler {
         });
         let outcome = match caller {
             Some(caller) => self.submit_change(&caller, command, String::new()).await?,
-            None => self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?,
+            None => {
+                self.leader.submit(ActorName::System, command).await.map_err(|e| to_status(&e))?
+            }
         };
         Ok(v1::InviteReply {
             invitation,
@@ -53,7 +55,7 @@ impl AdminHandler {
         })
     }
 
-    pub(crate) async fn redeem(
+    pub(crate) async fn redeem_invitation(
         &self,
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
@@ -69,12 +71,15 @@ impl AdminHandler {
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
         let by = ActorName::Principal(principal.clone());
         let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
-        self.leader.submit(by, command).await.map_err(|e| status(&e))?;
-        self.session(&principal, self.leader.now().plus(LOGIN_KEY_VALID))
+        self.leader.submit(by, command).await.map_err(|e| to_status(&e))?;
+        self.issue_login_token(&principal, self.leader.now().plus(LOGIN_KEY_VALID))
     }
 
-    pub(crate) fn login(&self, request: &v1::LogInRequest) -> Result<v1::LogInReply, Status> {
-        let principal: PrincipalId = id("principal", &request.principal)?;
+    pub(crate) fn log_in_with_key(
+        &self,
+        request: &v1::LogInRequest,
+    ) -> Result<v1::LogInReply, Status> {
+        let principal: PrincipalId = parse_id("principal", &request.principal)?;
         let (state, now) = (self.leader.state(), self.leader.now());
         let log_time = self.leader.log_time();
         // All of a user's keys have the same id in proofs, so try each one.
@@ -88,12 +93,16 @@ impl AdminHandler {
                 "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
             ))
         })?;
-        self.session(&principal, ends)
+        self.issue_login_token(&principal, ends)
     }
 
     /// Issues a login token for the control plane. The user's other tokens derive from it and
     /// expire with it. It expires at `ends`, the expiry of the login key, at the latest (C6).
-    fn session(&self, principal: &PrincipalId, ends: Timestamp) -> Result<v1::LogInReply, Status> {
+    fn issue_login_token(
+        &self,
+        principal: &PrincipalId,
+        ends: Timestamp,
+    ) -> Result<v1::LogInReply, Status> {
         let now = self.leader.now();
         let state = self.leader.state();
         let actor = state.actor(principal).map_err(|e| Status::unauthenticated(e.to_string()))?;

@@ -12,57 +12,59 @@ use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, status};
+use crate::convert::{parse_id, to_status};
 use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
-use crate::grpc::admin_handler::{AdminHandler, unknown};
+use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::operations::APPROVAL_READERS;
 
 /// The sessions that a principal may see.
 struct SessionVisibility {
     /// True if it may see the sessions of every database.
-    all: bool,
+    sees_all: bool,
     /// The databases that it is responsible for, by environment. It always sees their sessions,
     /// including the SQL.
-    own: BTreeMap<EnvironmentName, Vec<String>>,
+    owned_databases: BTreeMap<EnvironmentName, Vec<String>>,
 }
 
 impl SessionVisibility {
     /// Returns the names of the principal's own databases among those that `edge` serves.
-    fn own_at(&self, state: &ControlState, edge: &EdgeId) -> &[String] {
+    fn owned_at_edge(&self, state: &ControlState, edge: &EdgeId) -> &[String] {
         let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
-        environment.and_then(|name| self.own.get(name)).map_or(&[], Vec::as_slice)
+        environment.and_then(|name| self.owned_databases.get(name)).map_or(&[], Vec::as_slice)
     }
 }
 
-fn sight(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
+fn session_visibility(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
     let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for database in state.databases.values().filter(|it| state.answers_for(who, it)) {
         own.entry(database.environment.clone()).or_default().push(database.name.to_string());
     }
-    SessionVisibility { all: state.is_member(who, &APPROVAL_READERS), own }
+    SessionVisibility { sees_all: state.is_member(who, &APPROVAL_READERS), owned_databases: own }
 }
 
 /// Returns the edges to query: the named one, or all if `name` is empty.
-fn targets(state: &ControlState, name: &str) -> Result<Vec<EdgeId>, Status> {
+fn edges_to_query(state: &ControlState, name: &str) -> Result<Vec<EdgeId>, Status> {
     let edges = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge);
     if name.is_empty() {
         return Ok(edges.map(|(name, _)| name.clone()).collect());
     }
-    let wanted: EdgeId = id("edge", name)?;
+    let wanted: EdgeId = parse_id("edge", name)?;
     let found = edges.map(|(name, _)| name).find(|name| **name == wanted);
-    found.map(|name| vec![name.clone()]).ok_or_else(|| unknown("edge", &wanted, "writ edges list"))
+    found
+        .map(|name| vec![name.clone()])
+        .ok_or_else(|| not_found_error("edge", &wanted, "writ edges list"))
 }
 
 /// Returns true if `edge` could have this session. An edge serves only the databases of its own
 /// environment.
-fn is_possible(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -> bool {
+fn can_edge_have_session(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -> bool {
     let Ok(name) = session.database.parse() else { return true };
     // A database that was just removed may still have sessions.
     state.database_of_edge(edge, &name).is_some()
         || state.databases.values().all(|it| it.name != name)
 }
 
-fn gathered(
+fn merge_edge_replies(
     state: &ControlState,
     edge: &EdgeId,
     heard: EdgeReplies,
@@ -77,9 +79,10 @@ fn gathered(
             omitted_sessions: left_off,
         }) = answer
         {
-            let seen =
-                |s: &v1::LiveSession| sight.all || sight.own_at(state, edge).contains(&s.database);
-            let seen = |s: &v1::LiveSession| seen(s) && is_possible(state, edge, s);
+            let seen = |s: &v1::LiveSession| {
+                sight.sees_all || sight.owned_at_edge(state, edge).contains(&s.database)
+            };
+            let seen = |s: &v1::LiveSession| seen(s) && can_edge_have_session(state, edge, s);
             all.sessions.extend(sessions.into_iter().filter(seen));
             all.omitted_sessions = all.omitted_sessions.saturating_add(left_off);
         }
@@ -88,7 +91,7 @@ fn gathered(
 }
 
 impl AdminHandler {
-    async fn live(
+    async fn query_live_sessions(
         &self,
         edges: &[EdgeId],
         session: &str,
@@ -97,51 +100,54 @@ impl AdminHandler {
         let state = &self.leader.state();
         let asked = edges.iter().map(|edge| async move {
             let ask = |number| {
-                let (session, texts_of) = (session.to_owned(), sight.own_at(state, edge).to_vec());
+                let (session, texts_of) =
+                    (session.to_owned(), sight.owned_at_edge(state, edge).to_vec());
                 ToEdge::ListSessions(v1::ListSessions { number, session, texts_of })
             };
-            gathered(state, edge, self.lines.ask(edge, ask).await, sight)
+            merge_edge_replies(state, edge, self.connections.query_edge(edge, ask).await, sight)
         });
         join_all(asked).await
     }
 
-    pub(crate) async fn sessions(
+    pub(crate) async fn visible_sessions(
         &self,
         caller: &Caller,
         edge: &str,
     ) -> Result<v1::ListSessionsReply, Status> {
         let state = self.leader.state();
-        let sight = sight(&state, caller.id());
-        if !sight.all && sight.own.is_empty() {
+        let sight = session_visibility(&state, caller.id());
+        if !sight.sees_all && sight.owned_databases.is_empty() {
             return Err(Status::permission_denied(format!(
                 "{} may not see sessions; it requires membership in {}, or in the group that owns a database",
                 caller.id(),
                 APPROVAL_READERS.join(" or ")
             )));
         }
-        let edges = self.live(&targets(&state, edge)?, "", &sight).await;
+        let edges = self.query_live_sessions(&edges_to_query(&state, edge)?, "", &sight).await;
         let deadline_ms = u64::try_from(ANSWER_WITHIN.as_millis()).unwrap_or(u64::MAX);
         Ok(v1::ListSessionsReply { edges, deadline_ms })
     }
 
     /// Kills a session: finds its edge, records the kill in the log, then orders the edge to end
     /// it.
-    pub(crate) async fn kill(
+    pub(crate) async fn find_and_kill_session(
         &self,
         caller: &Caller,
         request: v1::KillSessionRequest,
     ) -> Result<v1::KillSessionReply, Status> {
         let v1::KillSessionRequest { session, reason } = request;
         let state = self.leader.state();
-        let sight = sight(&state, caller.id());
-        let of_edges = self.live(&targets(&state, "")?, &session, &sight).await;
+        let sight = session_visibility(&state, caller.id());
+        let of_edges =
+            self.query_live_sessions(&edges_to_query(&state, "")?, &session, &sight).await;
         let claims = of_edges.iter().filter_map(|of| Some((&of.edge, of.sessions.first()?)));
         // A session is on one edge only. If two edges claim it, one is lying, so it is killed on
         // both.
-        let mut ended = Err(no_session(&session, &of_edges));
+        let mut ended = Err(session_not_found(&session, &of_edges));
         for (number, (edge, live)) in claims.enumerate() {
             let order = (session.as_str(), reason.as_str());
-            let at_edge = self.end(caller, order, edge.clone(), live.clone()).await;
+            let at_edge =
+                self.kill_session_at_edge(caller, order, edge.clone(), live.clone()).await;
             if number == 0 || at_edge.is_err() {
                 ended = at_edge;
             }
@@ -149,7 +155,7 @@ impl AdminHandler {
         ended
     }
 
-    async fn end(
+    async fn kill_session_at_edge(
         &self,
         caller: &Caller,
         (session, reason): (&str, &str),
@@ -157,22 +163,23 @@ impl AdminHandler {
         live: v1::LiveSession,
     ) -> Result<v1::KillSessionReply, Status> {
         let target = SessionToEnd {
-            session: id("session", session)?,
-            edge: id("edge", &edge)?,
-            principal: id("principal", &live.principal)?,
-            database: id("database", &live.database)?,
+            session: parse_id("session", session)?,
+            edge: parse_id("edge", &edge)?,
+            principal: parse_id("principal", &live.principal)?,
+            database: parse_id("database", &live.database)?,
         };
         let at = target.edge.clone();
         let command =
             Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
-        let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        let outcome =
+            self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         let event = outcome.last.0;
         let by = caller.id().to_string();
         let order = |number| {
             let (session, by, reason) = (session.to_owned(), by.clone(), reason.to_owned());
             ToEdge::EndSession(v1::EndSession { number, session, by, reason, event })
         };
-        let heard = self.lines.ask(&at, order).await;
+        let heard = self.connections.query_edge(&at, order).await;
         let ended = |answer: &FromEdge| {
             matches!(answer, FromEdge::SessionEnded(v1::SessionEnded { found: true, .. }))
         };
@@ -191,7 +198,7 @@ impl AdminHandler {
 }
 
 /// Returns the error for a session that no edge reported.
-fn no_session(session: &str, of_edges: &[v1::EdgeSessions]) -> Status {
+fn session_not_found(session: &str, of_edges: &[v1::EdgeSessions]) -> Status {
     let silent: Vec<String> = of_edges
         .iter()
         .filter(|of| !of.problem.is_empty())

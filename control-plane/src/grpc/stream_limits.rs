@@ -18,13 +18,13 @@ pub(crate) struct EventStreamLimiter(Mutex<BTreeMap<PrincipalId, usize>>);
 /// A permit for one stream. It counts towards the limit until it is dropped.
 #[derive(Debug)]
 pub(crate) struct EventStreamPermit {
-    readers: Arc<EventStreamLimiter>,
+    limiter: Arc<EventStreamLimiter>,
     id: PrincipalId,
 }
 
 impl EventStreamLimiter {
     /// Returns a permit for `id`, or an error if `id` is at the limit.
-    pub(crate) fn begin(self: &Arc<Self>, id: &PrincipalId) -> Result<EventStreamPermit, Status> {
+    pub(crate) fn acquire(self: &Arc<Self>, id: &PrincipalId) -> Result<EventStreamPermit, Status> {
         let mut open = self.0.lock();
         let own = open.entry(id.clone()).or_default();
         if *own >= STREAMS_MAX {
@@ -33,13 +33,13 @@ impl EventStreamLimiter {
             )));
         }
         *own += 1;
-        Ok(EventStreamPermit { readers: Arc::clone(self), id: id.clone() })
+        Ok(EventStreamPermit { limiter: Arc::clone(self), id: id.clone() })
     }
 }
 
 impl Drop for EventStreamPermit {
     fn drop(&mut self) {
-        let mut open = self.readers.0.lock();
+        let mut open = self.limiter.0.lock();
         if let Some(own) = open.get_mut(&self.id) {
             *own = own.saturating_sub(1);
             if *own == 0 {
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_reads_often_keeps_nobody_else_out() {
+    fn event_stream_limit_is_per_principal() {
         let readers = Arc::new(EventStreamLimiter::default());
         let id = |text: &str| text.parse::<PrincipalId>().expect("an id");
-        let begin = |who: &str| readers.begin(&id(who));
+        let begin = |who: &str| readers.acquire(&id(who));
         let mut own: Vec<EventStreamPermit> =
             (0..STREAMS_MAX).map(|_| begin("user:olga").expect("a few")).collect();
         assert!(begin("user:olga").is_err());

@@ -13,16 +13,16 @@ use writ_model::{DurationMs, PrincipalId};
 use writ_node::token::{Audience, TokenClaims, TokenError};
 use writ_proto::v1;
 
-use crate::auth::caller::{Caller, is_member};
-use crate::convert::{id, invalid};
+use crate::auth::caller::{Caller, require_member};
+use crate::convert::{invalid, parse_id};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::watch_streams::StreamAuthorization;
 use crate::operations::READERS;
-use crate::pki::tokens::{TOKEN_VALID_MAX, signed};
+use crate::pki::tokens::{TOKEN_VALID_MAX, sign_claims};
 
 impl AdminHandler {
     /// Returns the unexpired issued tokens that `reader` may see.
-    pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::IssuedToken> {
+    pub(crate) fn visible_tokens(&self, reader: &PrincipalId) -> Vec<v1::IssuedToken> {
         let (state, now) = (self.leader.state(), self.leader.now());
         let all = state.is_member(reader, &READERS);
         let is_seen = |given: &&OutstandingToken| {
@@ -45,19 +45,22 @@ impl AdminHandler {
 
     /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
     /// caller's own token. Delegations have their own call.
-    pub(crate) async fn issue(
+    pub(crate) async fn issue_for_caller(
         &self,
         caller: &Caller,
         request: &v1::IssueTokenRequest,
     ) -> Result<v1::IssueTokenReply, Status> {
         let v1::IssueTokenRequest { principal, valid_ms, audience } = request;
         let state = self.leader.state();
-        let target: PrincipalId =
-            if principal.is_empty() { caller.id().clone() } else { id("principal", principal)? };
-        let audience = audience_of(&state, audience)?;
+        let target: PrincipalId = if principal.is_empty() {
+            caller.id().clone()
+        } else {
+            parse_id("principal", principal)?
+        };
+        let audience = parse_audience(&state, audience)?;
         let own = target == *caller.id();
         if own {
-            may_exchange(caller, &audience)?;
+            check_token_exchange(caller, &audience)?;
         }
         let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
@@ -74,14 +77,14 @@ impl AdminHandler {
             )));
         }
         let issued = IssuedToken {
-            id: self.ids.fresh("tok", now),
+            id: self.ids.new_id("tok", now),
             principal: target,
             audience: audience.to_string(),
             expires_at,
             delegation: None,
         };
         let (issued, state) =
-            if own { (issued, state) } else { self.record(caller, issued).await? };
+            if own { (issued, state) } else { self.record_token(caller, issued).await? };
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid)?;
         let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
@@ -92,12 +95,13 @@ impl AdminHandler {
             caller.token_id().clone_into(&mut claims.jti);
             claims.authentication = Some(authentication.clone());
         }
-        let token = self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        let token =
+            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
     }
 
     /// Records a token in the log. Returns the token to sign, and a state in which it is outstanding.
-    pub(super) async fn record(
+    pub(super) async fn record_token(
         &self,
         caller: &Caller,
         token: IssuedToken,
@@ -125,22 +129,24 @@ impl AdminHandler {
     /// C6: a token that ends with the caller's session gets the caller's key. Otherwise the holder
     /// of a stolen key could exchange a forged token for one that outlives the key's retirement.
     /// Only a service's token gets the current key, and the log lists those.
-    pub(super) fn sign_for(
+    pub(super) fn sign_for_caller(
         &self,
         caller: &Caller,
         claims: &TokenClaims,
     ) -> Result<String, TokenError> {
         let keys = self.keys.get();
         match claims.by.is_some() && claims.sub.kind() == PrincipalKind::Service {
-            true => signed(&keys.current.token, claims),
-            false => signed(keys.token_key(caller.key_id()).ok_or(TokenError::Signature)?, claims),
+            true => sign_claims(&keys.current.token, claims),
+            false => {
+                sign_claims(keys.token_key(caller.key_id()).ok_or(TokenError::Signature)?, claims)
+            }
         }
     }
 }
 
 /// C6: a session can be exchanged only for a narrower token, and only by a user or a workload.
 /// Other services and agents are issued their tokens by someone else.
-fn may_exchange(caller: &Caller, audience: &Audience) -> Result<(), Status> {
+fn check_token_exchange(caller: &Caller, audience: &Audience) -> Result<(), Status> {
     let own = caller.id();
     if own.kind() != PrincipalKind::User && caller.authentication().is_none() {
         return Err(Status::permission_denied(format!(
@@ -155,7 +161,7 @@ fn may_exchange(caller: &Caller, audience: &Audience) -> Result<(), Status> {
     Ok(())
 }
 
-fn audience_of(state: &ControlState, text: &str) -> Result<Audience, Status> {
+fn parse_audience(state: &ControlState, text: &str) -> Result<Audience, Status> {
     if !text.is_empty() {
         return text.parse().map_err(invalid);
     }
@@ -169,7 +175,7 @@ fn audience_of(state: &ControlState, text: &str) -> Result<Audience, Status> {
 impl AdminHandler {
     /// Returns the authorization that keeps the caller's stream open. Unless `groups` is empty, the
     /// caller must remain a member of one of them.
-    pub(super) fn right(
+    pub(super) fn stream_authorization(
         &self,
         caller: Caller,
         groups: &'static [&'static str],
@@ -178,9 +184,9 @@ impl AdminHandler {
         let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
         let leader = Arc::clone(&self.leader);
         let holds = move |state: &ControlState| {
-            caller.still(state, leader.now())?;
-            if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
+            caller.check_still_valid(state, leader.now())?;
+            if groups.is_empty() { Ok(()) } else { require_member(state, caller.id(), groups) }
         };
-        StreamAuthorization { holds: Box::new(holds), ends: Instant::now() + lasts }
+        StreamAuthorization { check: Box::new(holds), expires_at: Instant::now() + lasts }
     }
 }

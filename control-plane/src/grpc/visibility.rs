@@ -25,19 +25,19 @@ pub(crate) struct DatabaseVisibility {
 
 impl DatabaseVisibility {
     /// Returns the databases that `caller` may see.
-    pub(crate) fn databases(
+    pub(crate) fn visible_databases(
         &self,
         state: &ControlState,
         caller: &Caller,
         now: Timestamp,
     ) -> Vec<v1::Database> {
         let actor = &caller.actor().clone().at(now);
-        let all = state.databases.values().filter(|it| caller.reaches(&it.environment));
+        let all = state.databases.values().filter(|it| caller.can_see_environment(&it.environment));
         if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
         }
         // C5: fail closed if the policies do not compile.
-        let Ok(policies) = self.policies(state) else { return Vec::new() };
+        let Ok(policies) = self.compiled_policies(state) else { return Vec::new() };
         let context = RequestContext {
             now,
             client_address: None,
@@ -57,7 +57,7 @@ impl DatabaseVisibility {
             let subject = PolicySubject { actor, database, is_protected, epoch: state.epoch };
             matches!(policies.connect(&subject, &context).verdict, Verdict::Allow)
         };
-        all.filter(may_connect).map(without_place).collect()
+        all.filter(may_connect).map(redacted_database).collect()
     }
 
     /// Lists the rules in force.
@@ -68,12 +68,12 @@ impl DatabaseVisibility {
             is_recorded,
         };
         Ok(v1::ListRulesReply {
-            rules: self.policies(state)?.list().into_iter().map(wire).collect(),
+            rules: self.compiled_policies(state)?.list().into_iter().map(wire).collect(),
         })
     }
 
     /// Returns the compiled policy set.
-    pub(crate) fn policies(&self, state: &ControlState) -> Result<Arc<Policies>, Status> {
+    pub(crate) fn compiled_policies(&self, state: &ControlState) -> Result<Arc<Policies>, Status> {
         let mut compiled = self.compiled.lock();
         if let Some((files, policies)) = &*compiled
             && *files == state.policies
@@ -90,7 +90,7 @@ impl DatabaseVisibility {
 
 /// Returns an event's payload for a non-administrator: as stored, but without the locations of
 /// databases and their credentials.
-pub(crate) fn payload(envelope: &EventEnvelope) -> String {
+pub(crate) fn redacted_payload(envelope: &EventEnvelope) -> String {
     let stored = envelope.payload_json();
     match envelope.event {
         Event::DatabaseSet { .. } => redaction::without_place(stored),
@@ -100,7 +100,7 @@ pub(crate) fn payload(envelope: &EventEnvelope) -> String {
 
 /// Converts a database for a non-administrator. Redacted fields are left unset rather than given
 /// false values. Every field is named, so that each new one gets a decision.
-pub(crate) fn without_place(database: &Database) -> v1::Database {
+pub(crate) fn redacted_database(database: &Database) -> v1::Database {
     let v1::Database {
         name,
         environment,

@@ -14,7 +14,7 @@ use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
 use crate::convert::wire_event;
-use crate::convert_approvals::{wire_approval, wire_seat};
+use crate::convert_approvals::{wire_approval, wire_waiter_view};
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
 use crate::raft::RaftStore;
@@ -38,14 +38,14 @@ type WatchSender<T> = mpsc::Sender<Result<T, Status>>;
 /// permissions can be revoked while the stream is open (C6).
 pub(crate) struct StreamAuthorization {
     /// Checks that the authorization still holds in the given state.
-    pub(crate) holds: StateCheck,
+    pub(crate) check: StateCheck,
     /// The expiry of the user's token.
-    pub(crate) ends: Instant,
+    pub(crate) expires_at: Instant,
 }
 
 /// Waits for a state change. Returns false if the reader disconnected, the server is stopping, or
 /// the reader's token expired.
-async fn changed<T>(
+async fn wait_for_change<T>(
     state: &mut watch::Receiver<Arc<ControlState>>,
     sender: &WatchSender<T>,
     ends: Option<Instant>,
@@ -82,7 +82,7 @@ pub(crate) struct WaiterKey {
 
 /// Streams an approval as one session sees it: the current status, then each change until it is
 /// final. Other sessions joining or leaving do not count as changes.
-pub(crate) fn seat(
+pub(crate) fn stream_waiter_status(
     mut place: WaiterKey,
     mut state: watch::Receiver<Arc<ControlState>>,
     stop: CancellationToken,
@@ -95,9 +95,9 @@ pub(crate) fn seat(
             let Some((approval, seat)) = now.seat(&place.edge, &place.key, Some(&place.id)) else {
                 return;
             };
-            let mark = (approval.id.clone(), seat.status, answers(approval));
+            let mark = (approval.id.clone(), seat.status, count_responses(approval));
             if sent.as_ref() != Some(&mark) {
-                if sender.send(Ok(wire_seat(approval, seat))).await.is_err()
+                if sender.send(Ok(wire_waiter_view(approval, seat))).await.is_err()
                     || seat.status.is_final()
                 {
                     return;
@@ -105,7 +105,7 @@ pub(crate) fn seat(
                 place.id = approval.id.clone();
                 sent = Some(mark);
             }
-            if !changed(&mut state, &sender, None, &stop).await {
+            if !wait_for_change(&mut state, &sender, None, &stop).await {
                 return;
             }
         }
@@ -114,7 +114,7 @@ pub(crate) fn seat(
 }
 
 /// Streams the approvals that `visible` accepts: first the pending ones, then each change.
-pub(crate) fn approvals(
+pub(crate) fn stream_approvals(
     mut state: watch::Receiver<Arc<ControlState>>,
     visible: impl Fn(&ControlState, &Approval) -> bool + Send + 'static,
     right: StreamAuthorization,
@@ -126,7 +126,7 @@ pub(crate) fn approvals(
         let mut first = true;
         loop {
             let now = Arc::clone(&state.borrow_and_update());
-            if let Err(gone) = (right.holds)(&now) {
+            if let Err(gone) = (right.check)(&now) {
                 let _ = sender.send(Err(gone)).await;
                 return;
             }
@@ -136,7 +136,7 @@ pub(crate) fn approvals(
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
                 let many = waiting.checked_ilog2().unwrap_or_default();
-                let mark = (approval.status, answers(approval), many);
+                let mark = (approval.status, count_responses(approval), many);
                 let known = seen.insert(approval.id.clone(), mark) == Some(mark);
                 if !known && (!first || approval.status == ApprovalStatus::Pending) {
                     news.push(wire_approval(approval));
@@ -149,7 +149,7 @@ pub(crate) fn approvals(
             }
             seen.retain(|id, _| now.approvals.contains_key(id));
             first = false;
-            if !changed(&mut state, &sender, Some(right.ends), &stop).await {
+            if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
                 return;
             }
         }
@@ -167,12 +167,12 @@ pub(crate) struct EventStreamParams {
     /// The reader. Only administrators see the locations of databases.
     pub(crate) reader: PrincipalId,
     /// The permit that counts this stream against the reader's limit.
-    pub(crate) reading: EventStreamPermit,
+    pub(crate) permit: EventStreamPermit,
 }
 
 /// Streams the event log for as long as the reader is authorized.
-pub(crate) fn events(
-    EventStreamParams { store, from, follow, reader, reading }: EventStreamParams,
+pub(crate) fn stream_events(
+    EventStreamParams { store, from, follow, reader, permit: reading }: EventStreamParams,
     mut state: watch::Receiver<Arc<ControlState>>,
     right: StreamAuthorization,
     stop: CancellationToken,
@@ -183,7 +183,7 @@ pub(crate) fn events(
         let mut next = EventSeq(from.0.max(1));
         loop {
             let now = Arc::clone(&state.borrow_and_update());
-            if let Err(gone) = (right.holds)(&now) {
+            if let Err(gone) = (right.check)(&now) {
                 let _ = sender.send(Err(gone)).await;
                 return;
             }
@@ -200,7 +200,7 @@ pub(crate) fn events(
             for envelope in &page {
                 let mut event = wire_event(envelope);
                 if !administers {
-                    event.payload_json = visibility::payload(envelope);
+                    event.payload_json = visibility::redacted_payload(envelope);
                 }
                 if sender.send(Ok(event)).await.is_err() {
                     return;
@@ -208,7 +208,8 @@ pub(crate) fn events(
                 next = EventSeq(envelope.seq.0.saturating_add(1));
             }
             if page.is_empty()
-                && (!follow || !changed(&mut state, &sender, Some(right.ends), &stop).await)
+                && (!follow
+                    || !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await)
             {
                 return;
             }
@@ -218,7 +219,7 @@ pub(crate) fn events(
 }
 
 /// Streams the events up to `end` in their stored form.
-pub(crate) fn stored(
+pub(crate) fn stream_stored_events(
     store: Arc<RaftStore>,
     end: EventSeq,
     stop: CancellationToken,
@@ -227,7 +228,7 @@ pub(crate) fn stored(
     tokio::spawn(async move {
         let mut sent = EventSeq(0);
         while sent < end {
-            let page = store.stored(sent, end, STORED_BYTES);
+            let page = store.stored_events(sent, end, STORED_BYTES);
             let page = page.map_err(|error| Status::internal(error.to_string()));
             let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
             sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);
@@ -245,6 +246,6 @@ pub(crate) fn stored(
 }
 
 /// Returns the number of votes and confirmations that a request has received.
-fn answers(approval: &Approval) -> usize {
+fn count_responses(approval: &Approval) -> usize {
     approval.votes.len() + usize::from(approval.confirmed_at.is_some())
 }

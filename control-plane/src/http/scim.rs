@@ -32,10 +32,10 @@ struct ScimGateway {
 /// Returns the routes of the SCIM service. `scheme` is used in the URLs of resources.
 pub(crate) fn router(admin: Routes, leader: Arc<LeaderHandle>, scheme: &'static str) -> Router {
     let gateway = ScimGateway { admin, leader, scheme };
-    Router::new().route(&format!("{PREFIX}/{{*path}}"), any(answer)).with_state(gateway)
+    Router::new().route(&format!("{PREFIX}/{{*path}}"), any(handle_request)).with_state(gateway)
 }
 
-async fn answer(State(gateway): State<ScimGateway>, request: Request) -> Response {
+async fn handle_request(State(gateway): State<ScimGateway>, request: Request) -> Response {
     let v1::ScimResponse { status, body, location } =
         gateway.call(request).await.unwrap_or_else(Into::into);
     let status = u16::try_from(status).ok().and_then(|code| StatusCode::from_u16(code).ok());

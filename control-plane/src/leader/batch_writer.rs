@@ -39,16 +39,16 @@ type CommandResult = Result<CommandOutcome, SubmitError>;
 pub(crate) struct QueuedCommand {
     pub(crate) submission: Submission,
     /// The result of compiling the command's policies, or `None` if it has none.
-    pub(crate) policies: Option<Result<(), String>>,
+    pub(crate) policy_check: Option<Result<(), String>>,
     /// The deduplication key, if the request may be retried.
-    pub(crate) request: Option<String>,
-    pub(crate) answer: oneshot::Sender<CommandResult>,
+    pub(crate) dedup_key: Option<String>,
+    pub(crate) reply: oneshot::Sender<CommandResult>,
 }
 
 impl QueuedCommand {
     /// Returns true if the command concerns a single principal. Deciding it inline is faster than
     /// waking another thread.
-    fn is_quick(&self) -> bool {
+    fn can_decide_inline(&self) -> bool {
         use identity::IdentityCommand::{
             AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups,
         };
@@ -71,14 +71,14 @@ struct DecidedBatch {
     commands: Vec<(QueuedCommand, CommandResult)>,
     /// The number of leading commands that were decided on committed state. The rest depend on this
     /// batch's events or idempotency keys.
-    certain: usize,
+    independent_count: usize,
 }
 
 impl DecidedBatch {
     /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
-    fn known(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
+    fn previous_result(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
         if let Some((scope, digest)) = idempotency_scope(request) {
-            let applied = remembered.answered.key_starting_with(scope);
+            let applied = remembered.dedup.key_starting_with(scope);
             let earlier = self.batch.answered.iter().map(|it| &it.request).chain(&applied);
             if earlier
                 .filter_map(|it| idempotency_scope(it))
@@ -89,7 +89,7 @@ impl DecidedBatch {
             }
         }
         let is_it = |(waiting, _): &&(QueuedCommand, CommandResult)| {
-            waiting.request.as_deref() == Some(request)
+            waiting.dedup_key.as_deref() == Some(request)
         };
         let here = self.commands.iter().find(is_it).map(|(_, answer)| answer.clone());
         here.or_else(|| remembered.outcome(request).map(Ok))
@@ -99,7 +99,7 @@ impl DecidedBatch {
 /// Looks up the outcomes of recently applied requests.
 #[derive(Clone)]
 pub(crate) struct OutcomeLookup {
-    pub(crate) answered: DedupCache,
+    pub(crate) dedup: DedupCache,
     /// The store that holds their events.
     pub(crate) store: Arc<RaftStore>,
 }
@@ -107,11 +107,11 @@ pub(crate) struct OutcomeLookup {
 impl OutcomeLookup {
     /// Returns the outcome of `request` if it has already been applied.
     fn outcome(&self, request: &str) -> Option<CommandOutcome> {
-        let DedupEntry { events, last, epoch, awaited, .. } = self.answered.get(request)?;
+        let DedupEntry { events, last, epoch, awaited, .. } = self.dedup.get(request)?;
         let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
         let events = self.store.events(first, events).ok()?;
         let events = events.into_iter().map(|envelope| envelope.event.clone()).collect();
-        Some(CommandOutcome { events, last, epoch, awaited })
+        Some(CommandOutcome { events, last, epoch, awaited_approval: awaited })
     }
 }
 
@@ -121,8 +121,8 @@ pub(crate) struct BatchWriter {
     pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) clock: Arc<LogClock>,
     pub(crate) prepared: PreparedStateSlot,
-    pub(crate) answered: OutcomeLookup,
-    pub(crate) known_to_all: PeerFeatureLevel,
+    pub(crate) outcomes: OutcomeLookup,
+    pub(crate) peer_level: PeerFeatureLevel,
 }
 
 /// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
@@ -132,14 +132,14 @@ fn decide_one(
     known_to_all: &PeerFeatureLevel,
 ) -> Result<(CommandOutcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
     let unknown = || Err("the policies were not compiled".to_owned());
-    let check = |_: &[PolicyFile]| waiting.policies.clone().unwrap_or_else(unknown);
+    let check = |_: &[PolicyFile]| waiting.policy_check.clone().unwrap_or_else(unknown);
     let events = decide(head, &waiting.submission, &check)?;
     let sealed = match events.is_empty() {
         true => Vec::new(),
         false => seal(head, &waiting.submission, events.clone())?,
     };
     if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
-        known_to_all.allows(*level, &waiting.submission.command)?;
+        known_to_all.check_level_raise(*level, &waiting.submission.command)?;
     }
     // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
     // behind.
@@ -154,12 +154,16 @@ fn decide_one(
         }
         _ => None,
     };
-    Ok((CommandOutcome { events, last: next.last, epoch: next.epoch, awaited }, sealed, next))
+    Ok((
+        CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval: awaited },
+        sealed,
+        next,
+    ))
 }
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
 /// request itself is no reason to refuse it.
-fn may_still_ask(
+fn reauthorize_retry(
     head: &Arc<ControlState>,
     waiting: &QueuedCommand,
     known: &CommandResult,
@@ -175,27 +179,31 @@ fn may_still_ask(
 }
 
 /// Decides commands from the front of `waiting` until the batch is full.
-fn decide_together(
+fn decide_batch(
     state: Arc<ControlState>,
     (clock, remembered, known_to_all): (&LogClock, &OutcomeLookup, &PeerFeatureLevel),
     waiting: &mut VecDeque<QueuedCommand>,
 ) -> DecidedBatch {
     let batch = EventBatch { after: state.last, events: Vec::new(), answered: Vec::new() };
-    let mut decided = DecidedBatch { batch, head: state, commands: Vec::new(), certain: 0 };
+    let mut decided =
+        DecidedBatch { batch, head: state, commands: Vec::new(), independent_count: 0 };
     let mut bytes = 0;
     while bytes < BATCH_BYTES_MAX
         && let Some(mut next) = waiting.pop_front()
     {
         next.submission.at = clock.time(decided.head.log.at);
-        let is_keyed = next.request.as_deref().and_then(idempotency_scope).is_some();
-        if decided.batch.events.is_empty() && !is_keyed && decided.certain == decided.commands.len()
+        let is_keyed = next.dedup_key.as_deref().and_then(idempotency_scope).is_some();
+        if decided.batch.events.is_empty()
+            && !is_keyed
+            && decided.independent_count == decided.commands.len()
         {
-            decided.certain += 1;
+            decided.independent_count += 1;
         }
-        let request = next.request.clone();
-        if let Some(known) = request.as_ref().and_then(|request| decided.known(request, remembered))
+        let request = next.dedup_key.clone();
+        if let Some(known) =
+            request.as_ref().and_then(|request| decided.previous_result(request, remembered))
         {
-            let answer = may_still_ask(&decided.head, &next, &known).and(known);
+            let answer = reauthorize_retry(&decided.head, &next, &known).and(known);
             decided.commands.push((next, answer));
             continue;
         }
@@ -210,7 +218,7 @@ fn decide_together(
                     events: outcome.events.len(),
                     last: outcome.last,
                     epoch: outcome.epoch,
-                    awaited: outcome.awaited.clone(),
+                    awaited: outcome.awaited_approval.clone(),
                 }));
                 decided.batch.events.extend(events);
                 decided.head = head;
@@ -234,13 +242,11 @@ impl BatchWriter {
                 waiting.extend(new);
             }
             let (state, clock) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.clock));
-            let (remembered, known_to_all) = (self.answered.clone(), self.known_to_all.clone());
-            let is_quick = waiting.len() == 1 && waiting.iter().all(QueuedCommand::is_quick);
+            let (remembered, known_to_all) = (self.outcomes.clone(), self.peer_level.clone());
+            let is_quick =
+                waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
             let work = move || {
-                (
-                    decide_together(state, (&clock, &remembered, &known_to_all), &mut waiting),
-                    waiting,
-                )
+                (decide_batch(state, (&clock, &remembered, &known_to_all), &mut waiting), waiting)
             };
             // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
             let done = match is_quick {
@@ -255,7 +261,7 @@ impl BatchWriter {
                 continue;
             };
             waiting = left;
-            let Some(again) = self.write(decided, attempts == ATTEMPTS_MAX).await else {
+            let Some(again) = self.commit_and_reply(decided, attempts == ATTEMPTS_MAX).await else {
                 attempts = 0;
                 continue;
             };
@@ -266,8 +272,12 @@ impl BatchWriter {
 
     /// Commits a batch, then replies to its commands. If the batch was superseded, returns the
     /// commands so that they are decided again.
-    async fn write(&self, decided: DecidedBatch, is_last: bool) -> Option<Vec<QueuedCommand>> {
-        let DecidedBatch { batch, head, commands, certain } = decided;
+    async fn commit_and_reply(
+        &self,
+        decided: DecidedBatch,
+        is_last: bool,
+    ) -> Option<Vec<QueuedCommand>> {
+        let DecidedBatch { batch, head, commands, independent_count: certain } = decided;
         let written = match batch.events.is_empty() && batch.answered.is_empty() {
             true => Ok(ApplyOutcome::Done),
             false => {
@@ -292,7 +302,7 @@ impl BatchWriter {
                 _ => answer,
             };
             // The caller may have disconnected.
-            let _ = waiting.answer.send(answer);
+            let _ = waiting.reply.send(answer);
         }
         None
     }

@@ -23,8 +23,8 @@ use writ_node::token::SignatureCache;
 use crate::ids::{REQUEST, RequestId};
 use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
 use crate::leader::log_clock::LogClock;
-use crate::leader::refusal_log::{RefusalRateLimiter, shortened};
-use crate::raft::cluster_view::{ClusterView, until};
+use crate::leader::refusal_log::{RefusalRateLimiter, truncate_reason};
+use crate::raft::cluster_view::{ClusterView, wait_until};
 use crate::raft::{PeerTracker, Raft, RaftNode, cluster_view};
 
 /// Maximum number of queued commands. Further commands are refused and may be retried.
@@ -36,16 +36,16 @@ pub type PolicyPort = Arc<dyn Fn(&[PolicyFile]) -> Result<(), String> + Send + S
 /// The entry point for submitting commands and reading the replicated state.
 pub struct LeaderHandle {
     raft: Raft,
-    contact: PeerTracker,
-    standing: watch::Receiver<ClusterView>,
+    peers: PeerTracker,
+    view: watch::Receiver<ClusterView>,
     state: watch::Receiver<Arc<ControlState>>,
     clock: Clock,
     log_clock: Arc<LogClock>,
     check_policies: PolicyPort,
     /// Serializes policy compilation, which occupies a whole CPU core.
-    compiles: tokio::sync::Mutex<()>,
+    compile_lock: tokio::sync::Mutex<()>,
     queue: mpsc::Sender<QueuedCommand>,
-    refused: RefusalRateLimiter,
+    refusal_limiter: RefusalRateLimiter,
     signatures: SignatureCache,
 }
 
@@ -57,44 +57,44 @@ impl LeaderHandle {
             raft,
             state,
             prepared,
-            unchecked: _,
-            answered,
-            known_to_all,
-            contact,
+            last_unverified: _,
+            dedup: answered,
+            peer_level: known_to_all,
+            peers: contact,
             store,
         } = node;
         let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
-        let standing = cluster_view::follow(&raft, contact.clone());
+        let standing = cluster_view::spawn_watcher(&raft, contact.clone());
         let writer = BatchWriter {
-            known_to_all,
+            peer_level: known_to_all,
             raft: raft.clone(),
             state: state.clone(),
             clock: Arc::clone(&log_clock),
             prepared,
-            answered: OutcomeLookup { answered, store },
+            outcomes: OutcomeLookup { dedup: answered, store },
         };
         tokio::spawn(writer.run(commands));
         let compiles = tokio::sync::Mutex::default();
         let refused = RefusalRateLimiter::default();
         Self {
             raft,
-            contact,
-            standing,
+            peers: contact,
+            view: standing,
             state,
             clock,
             log_clock,
             check_policies,
-            compiles,
+            compile_lock: compiles,
             queue,
-            refused,
+            refusal_limiter: refused,
             signatures: SignatureCache::default(),
         }
     }
 
     /// Returns this node's observations of its peers.
-    pub(crate) fn contact(&self) -> &PeerTracker {
-        &self.contact
+    pub(crate) fn peers(&self) -> &PeerTracker {
+        &self.peers
     }
 
     /// Returns the cache of recently verified token signatures.
@@ -103,26 +103,26 @@ impl LeaderHandle {
     }
 
     /// Returns a receiver of the cluster's current leader and membership.
-    pub(crate) fn standing(&self) -> watch::Receiver<ClusterView> {
-        self.standing.clone()
+    pub(crate) fn cluster_view(&self) -> watch::Receiver<ClusterView> {
+        self.view.clone()
     }
 
     /// Returns the URLs of all control plane nodes. Empty for a single node, whose clients already
     /// know its address.
-    pub(crate) fn urls(&self) -> Vec<String> {
-        let standing = self.standing.borrow();
-        let others = standing.nodes.values().filter(|_| !standing.is_alone());
+    pub(crate) fn node_urls(&self) -> Vec<String> {
+        let standing = self.view.borrow();
+        let others = standing.nodes.values().filter(|_| !standing.is_single_node());
         others.map(|address| format!("https://{address}")).collect()
     }
 
     /// Waits until this node is the leader.
-    pub(crate) async fn leads(&self) {
-        until(self.standing(), ClusterView::leads).await;
+    pub(crate) async fn wait_until_leader(&self) {
+        wait_until(self.cluster_view(), ClusterView::is_leader).await;
     }
 
     /// Waits until this node is not the leader.
-    pub(crate) async fn leads_no_more(&self) {
-        until(self.standing(), |standing| !standing.leads()).await;
+    pub(crate) async fn wait_until_not_leader(&self) {
+        wait_until(self.cluster_view(), |standing| !standing.is_leader()).await;
     }
 
     /// Returns the current state.
@@ -164,50 +164,76 @@ impl LeaderHandle {
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
         let ActorName::Principal(person) = &actor else {
-            return self.carry_out(actor, command).await;
+            return self.enqueue_and_wait(actor, command).await;
         };
-        let (person, name) = (person.clone(), refusal_log::name(&command));
-        let outcome = self.carry_out(actor, command).await;
+        let (person, name) = (person.clone(), refusal_log::command_name(&command));
+        let outcome = self.enqueue_and_wait(actor, command).await;
         if let Err(SubmitError::Refused(refusal)) = &outcome
             && refusal.kind() == RefusalKind::Forbidden
         {
-            self.note_refused(&person, name, refusal.to_string()).await;
+            self.record_refusal(&person, name, refusal.to_string()).await;
         }
         outcome
     }
 
     /// Records in the log that `person` was not permitted to run `command`, subject to a rate
     /// limit.
-    pub(crate) async fn note_refused(&self, person: &PrincipalId, command: String, reason: String) {
-        self.note(ActorName::Principal(person.clone()), &person.to_string(), command, reason).await;
+    pub(crate) async fn record_refusal(
+        &self,
+        person: &PrincipalId,
+        command: String,
+        reason: String,
+    ) {
+        self.submit_refusal_event(
+            ActorName::Principal(person.clone()),
+            &person.to_string(),
+            command,
+            reason,
+        )
+        .await;
     }
 
     /// Records in the log that a caller who is not a principal was refused. Each value of `command`
     /// has its own rate limit.
-    pub(crate) async fn note_outside_refusal(&self, command: String, reason: &str) {
-        tracing::warn!(command, reason = shortened(reason), "a request was refused");
-        self.note(ActorName::System, &command, command.clone(), shortened(reason)).await;
+    pub(crate) async fn record_anonymous_refusal(&self, command: String, reason: &str) {
+        tracing::warn!(command, reason = truncate_reason(reason), "a request was refused");
+        self.submit_refusal_event(
+            ActorName::System,
+            &command,
+            command.clone(),
+            truncate_reason(reason),
+        )
+        .await;
     }
 
-    async fn note(&self, actor: ActorName, limited_by: &str, command: String, reason: String) {
-        if let Some(note) = self.refused.note(limited_by, (command, reason), self.log_time())
-            && let Err(error) = self.carry_out(actor, note).await
+    async fn submit_refusal_event(
+        &self,
+        actor: ActorName,
+        limited_by: &str,
+        command: String,
+        reason: String,
+    ) {
+        if let Some(note) =
+            self.refusal_limiter.refusal_command(limited_by, (command, reason), self.log_time())
+            && let Err(error) = self.enqueue_and_wait(actor, note).await
         {
             tracing::warn!(who = limited_by, %error, "could not record a refused command");
         }
     }
 
-    async fn carry_out(
+    async fn enqueue_and_wait(
         &self,
         actor: ActorName,
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
-        let key = |request: &RequestId| command.is_deduplicated().then(|| request.next(&actor));
+        let key =
+            |request: &RequestId| command.is_deduplicated().then(|| request.next_dedup_key(&actor));
         let request = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };
-        let policies = self.compile(&submission).await?;
+        let policies = self.compile_policies(&submission).await?;
         let (answer, answered) = oneshot::channel();
-        let waiting = QueuedCommand { submission, policies, request, answer };
+        let waiting =
+            QueuedCommand { submission, policy_check: policies, dedup_key: request, reply: answer };
         self.queue.try_send(waiting).map_err(|refused| {
             SubmitError::Unavailable(match refused {
                 TrySendError::Full(_) => format!("{WAITING_COMMANDS_MAX} commands are waiting"),
@@ -219,14 +245,14 @@ impl LeaderHandle {
         };
         let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
         if !outcome.events.is_empty() {
-            let _ = REQUEST.try_with(RequestId::note_written);
+            let _ = REQUEST.try_with(RequestId::mark_written);
         }
         Ok(outcome)
     }
 
     /// Compiles the policies in a command, if it has any. This can take seconds, so it happens
     /// before the command is queued and delays no other command.
-    pub(crate) async fn compile(
+    pub(crate) async fn compile_policies(
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
@@ -248,7 +274,7 @@ impl LeaderHandle {
             Ok(_) | Err(Refusal::NeedsApproval(_)) => {}
             Err(refusal) => return Err(refusal.into()),
         }
-        let _turn = self.compiles.lock().await;
+        let _turn = self.compile_lock.lock().await;
         let (check, files) = (Arc::clone(&self.check_policies), command.files().to_vec());
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;
         Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))

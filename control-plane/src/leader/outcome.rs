@@ -13,7 +13,7 @@ pub struct CommandOutcome {
     /// The epoch after the command.
     pub epoch: Epoch,
     /// The request for a second administrator's approval that the command made or found.
-    pub awaited: Option<ApprovalId>,
+    pub awaited_approval: Option<ApprovalId>,
 }
 
 /// An error from submitting a command.

@@ -21,8 +21,8 @@ const NAME_BYTES_MAX: usize = 80;
 #[derive(Debug)]
 struct RefusalWindow {
     since: Timestamp,
-    noted: u32,
-    unnamed: u64,
+    recorded: u32,
+    suppressed: u64,
 }
 
 /// The rate limiter for recording refusals, by principal or by login method.
@@ -40,7 +40,7 @@ impl Write for PrefixWriter {
 }
 
 /// Returns a command's name, such as `set groups`, without any of its arguments.
-pub(crate) fn name(command: &Command) -> String {
+pub(crate) fn command_name(command: &Command) -> String {
     let mut begin = PrefixWriter(String::new());
     // The write fails on purpose once there are enough bytes.
     let _ = write!(begin, "{command:?}");
@@ -59,31 +59,31 @@ pub(crate) fn name(command: &Command) -> String {
 
 impl RefusalRateLimiter {
     /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
-    pub(crate) fn note(
+    pub(crate) fn refusal_command(
         &self,
         who: &str,
         (command, reason): (String, String),
         at: Timestamp,
     ) -> Option<Command> {
         let mut all = self.0.lock();
-        all.retain(|_, lately| lately.unnamed > 0 || lately.since.plus(WINDOW) > at);
-        let new = || RefusalWindow { since: at, noted: 0, unnamed: 0 };
+        all.retain(|_, lately| lately.suppressed > 0 || lately.since.plus(WINDOW) > at);
+        let new = || RefusalWindow { since: at, recorded: 0, suppressed: 0 };
         let lately = all.entry(who.to_owned()).or_insert_with(new);
         if lately.since.plus(WINDOW) <= at {
-            (lately.since, lately.noted) = (at, 0);
+            (lately.since, lately.recorded) = (at, 0);
         }
-        if lately.noted >= NOTED_MAX {
-            lately.unnamed += 1;
+        if lately.recorded >= NOTED_MAX {
+            lately.suppressed += 1;
             return None;
         }
-        lately.noted += 1;
-        let unnamed = std::mem::take(&mut lately.unnamed);
+        lately.recorded += 1;
+        let unnamed = std::mem::take(&mut lately.suppressed);
         Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
     }
 }
 
 /// Truncates a reason from outside to the stored length.
-pub(crate) fn shortened(reason: &str) -> String {
+pub(crate) fn truncate_reason(reason: &str) -> String {
     reason.chars().take(TEXT_BYTES_MAX / 4).collect()
 }
 
@@ -92,14 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_tries_all_day_is_noted_a_few_times() {
+    fn refusal_logging_is_rate_limited_and_counts_suppressed_refusals() {
         let id = "user:dana".parse().expect("id");
         let groups = identity::IdentityCommand::SetGroups { id, groups: [].into() };
-        let name = name(&Command::Identity(groups));
+        let name = command_name(&Command::Identity(groups));
         assert_eq!(name, "set groups");
         let refused = RefusalRateLimiter::default();
-        let note =
-            |at: i64| refused.note("user:dana", (name.clone(), "no".to_owned()), Timestamp(at));
+        let note = |at: i64| {
+            refused.refusal_command("user:dana", (name.clone(), "no".to_owned()), Timestamp(at))
+        };
         assert_eq!((0..100).filter_map(note).count(), 10);
         let later = note(3_600_000_001).expect("noted");
         let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later

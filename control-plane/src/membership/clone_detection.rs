@@ -18,18 +18,22 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Waits until a different process answers as this node at its registered address, and returns that
 /// address.
-pub(crate) async fn find(leader: &LeaderHandle, nodes: &PeerConnector, process: &[u8]) -> String {
-    let (mut standing, id) = (leader.standing(), nodes.own.id);
+pub(crate) async fn wait_for_clone(
+    leader: &LeaderHandle,
+    nodes: &PeerConnector,
+    process: &[u8],
+) -> String {
+    let (mut standing, id) = (leader.cluster_view(), nodes.identity.id);
     loop {
         let now = standing.borrow_and_update().clone();
-        let address = now.nodes.get(&id).filter(|_| !now.is_alone());
+        let address = now.nodes.get(&id).filter(|_| !now.is_single_node());
         let Some(channel) = address.and_then(|address| nodes.channel(id, address).ok()) else {
             let _ = standing.changed().await;
             continue;
         };
         // Until this node's registered address changes.
         while standing.borrow().nodes.get(&id) == address {
-            let held = v1::EventsHeldRequest { call: Some(nodes.call(id)) };
+            let held = v1::EventsHeldRequest { call: Some(nodes.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
             let reply = tokio::time::timeout(ANSWER_WITHIN, client.events_held(held)).await;
             if let Ok(Ok(reply)) = reply

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use writ_proto::v1;
 
 use crate::backup;
-use crate::backup::{BackupError, ClaimedDataDir, RecoveryKey, SealError, keys_for};
+use crate::backup::{BackupError, ClaimedDataDir, RecoveryKey, SealError, decrypt_keys};
 use crate::raft::member_identity::MemberIdentity;
 use crate::raft::{Durability, RaftStore, member_identity};
 use crate::start_error::StartError;
@@ -52,18 +52,18 @@ impl PendingJoin {
     #[must_use]
     pub fn request(&self, join_token: &str, address: String) -> v1::JoinClusterRequest {
         let join_token = writ_node::secret_of(join_token).to_owned();
-        v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().text() }
+        v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().to_hex() }
     }
 
     /// Writes the keys and the node's identity into the data directory. Returns the node's id.
     pub fn finish(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
         let Self { key, data_dir, target } = self;
         let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;
-        target.put_keys(&keys_for(&key, keys)?)?;
+        target.write_keys(&decrypt_keys(&key, keys)?)?;
         let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
         let own = MemberIdentity { id: *id, log: log.clone(), recorded_as: *recorded_as };
-        own.settle(&data_dir, &store).map_err(StartError::from)?;
+        own.save_to_data_dir(&data_dir, &store).map_err(StartError::from)?;
         drop(store);
         target.finish()?;
         Ok(*id)

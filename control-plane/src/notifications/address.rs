@@ -36,11 +36,11 @@ pub(super) async fn resolve(
             tokio::net::lookup_host((name, port)).await.map_err(|_| unresolved())?.collect()
         }
     };
-    addresses.iter().try_for_each(|address| check(address.ip(), allow_private))?;
+    addresses.iter().try_for_each(|address| check_ip_allowed(address.ip(), allow_private))?;
     if addresses.is_empty() { Err(unresolved()) } else { Ok(addresses) }
 }
 
-fn check(ip: IpAddr, allow_private: bool) -> Result<(), AddressError> {
+fn check_ip_allowed(ip: IpAddr, allow_private: bool) -> Result<(), AddressError> {
     let (is_link_local, is_public) = match embedded_v4(ip) {
         IpAddr::V4(ip) => (ip.is_link_local() || ip == ALIBABA_METADATA, is_public_v4(ip)),
         IpAddr::V6(ip) => (ip.is_unicast_link_local() || ip == AWS_METADATA, is_public_v6(ip)),

@@ -33,7 +33,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
         gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERTS_EVERY);
         let mut commands = Vec::new();
         for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
-            let (edge, (last_seen, gap)) = (name.clone(), fleet.health(name));
+            let (edge, (last_seen, gap)) = (name.clone(), fleet.last_report_and_gap(name));
             let is_overdue =
                 now.since(*expected_since.entry(edge.clone()).or_insert(now)) > SILENT_AFTER;
             let is_heard = last_seen.is_some_and(|at| now.since(at) <= SILENT_AFTER);

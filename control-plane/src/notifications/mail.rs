@@ -16,7 +16,7 @@ use writ_control_core::notifications::message::Notification;
 
 use super::delivery::{DeliveryError, FinishedRecipients};
 use super::{address, payload};
-use crate::leader::refusal_log::shortened;
+use crate::leader::refusal_log::truncate_reason;
 
 /// The default ports for STARTTLS and for implicit TLS (RFC 8314).
 const SUBMISSION_PORT: u16 = 587;
@@ -35,7 +35,7 @@ pub(crate) struct MailTarget {
     pub(crate) to: Vec<String>,
 }
 
-fn mailbox(text: &str) -> Result<Mailbox, String> {
+fn parse_mailbox(text: &str) -> Result<Mailbox, String> {
     text.parse().map_err(|_| format!("{text:?} is not an e-mail address"))
 }
 
@@ -50,8 +50,10 @@ impl MailTarget {
         let mut people = message.facts.requester.iter().chain(&chain);
         let name = people.find_map(|it| it.strip_prefix("user:"));
         let address = |to: &String| match to.strip_prefix(REQUESTER) {
-            None => mailbox(to).ok(),
-            Some(domain) => mailbox(name?).or(mailbox(&format!("{}{domain}", name?))).ok(),
+            None => parse_mailbox(to).ok(),
+            Some(domain) => {
+                parse_mailbox(name?).or(parse_mailbox(&format!("{}{domain}", name?))).ok()
+            }
         };
         self.to.iter().filter_map(address).collect()
     }
@@ -81,17 +83,15 @@ impl MailTarget {
         if let Some((_, problem)) = problems.into_iter().find(|(applies, _)| *applies) {
             return Err(problem.to_owned());
         }
-        self.to
-            .iter()
-            .filter(|it| *it != REQUESTER)
-            .chain([&self.from])
-            .try_for_each(|address| mailbox(&address.replace(REQUESTER, "requester")).map(drop))?;
+        self.to.iter().filter(|it| *it != REQUESTER).chain([&self.from]).try_for_each(
+            |address| parse_mailbox(&address.replace(REQUESTER, "requester")).map(drop),
+        )?;
         let security = if self.plaintext { " without TLS" } else { "" };
         Ok(format!("{} via {}{security}", self.to.join(", "), url.host_str().unwrap_or_default()))
     }
 
     fn compose(&self, message: &Notification, link: Option<&str>) -> Result<Message, String> {
-        let from = mailbox(&self.from)?;
+        let from = parse_mailbox(&self.from)?;
         let mut mail = Message::builder()
             .message_id(Some(format!("<{}@{}>", message.id, from.email.domain())))
             .from(from)
@@ -116,7 +116,7 @@ impl MailTarget {
         }
         let mail = self.compose(message, link).map_err(DeliveryError::Refused)?;
         let mut server = self.connect(url, allow_private).await?;
-        let outcome = transfer(&mut server, &mail, finished).await;
+        let outcome = run_transaction(&mut server, &mail, finished).await;
         tokio::spawn(tokio::time::timeout(CONNECT_TIMEOUT, async move { server.abort().await }));
         outcome?;
         finished
@@ -135,7 +135,7 @@ impl MailTarget {
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
         let tls = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
         // Relays refuse a loopback name, and a container's host name means nothing to them.
-        let hello = ClientId::Domain(mailbox(&self.from)?.email.domain().to_owned());
+        let hello = ClientId::Domain(parse_mailbox(&self.from)?.email.domain().to_owned());
         let opened = async {
             let wrapper = is_implicit.then(tls).transpose()?;
             let mut server = AsyncSmtpConnection::connect_tokio1(
@@ -160,20 +160,20 @@ impl MailTarget {
             }
             Ok(server)
         };
-        opened.await.map_err(|error| describe(&error))
+        opened.await.map_err(|error| describe_error(&error))
     }
 }
 
-fn describe(error: &SmtpError) -> String {
+fn describe_error(error: &SmtpError) -> String {
     match error.to_string() {
         text if text.contains("STARTTLS is not supported") => "the SMTP server does not offer STARTTLS; use smtps://, or --no-tls for a relay that you trust".to_owned(),
-        text => shortened(&format!("SMTP: {text}")),
+        text => truncate_reason(&format!("SMTP: {text}")),
     }
 }
 
 /// Returns true if an answer to RCPT is final. Corrected settings can provide a login, and "too many recipients" asks for
 /// another transaction (RFC 5321, section 4.5.3.1.10).
-fn refuses_recipient(error: &SmtpError) -> bool {
+fn is_permanent_rejection(error: &SmtpError) -> bool {
     let text = error.to_string().to_lowercase();
     error.is_permanent()
         && error.status().map(u16::from) != Some(530)
@@ -181,7 +181,7 @@ fn refuses_recipient(error: &SmtpError) -> bool {
 }
 
 /// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321, section 3.3).
-async fn transfer(
+async fn run_transaction(
     server: &mut AsyncSmtpConnection,
     mail: &Message,
     finished: &mut FinishedRecipients,
@@ -193,7 +193,7 @@ async fn transfer(
         envelope.from().cloned(),
         needs_utf8.then_some(MailParameter::SmtpUtfEight).into_iter().collect(),
     );
-    server.command(start).await.map_err(|error| describe(&error))?;
+    server.command(start).await.map_err(|error| describe_error(&error))?;
     let (mut accepted, mut deferred) = (FinishedRecipients::new(), None);
     for recipient in envelope.to() {
         let name = recipient.to_string();
@@ -202,19 +202,21 @@ async fn transfer(
         }
         match server.command(Rcpt::new(recipient.clone(), Vec::new())).await {
             Ok(_) => _ = accepted.insert(name, None),
-            Err(error) if refuses_recipient(&error) => {
-                _ = finished
-                    .insert(name, Some(format!("{recipient} was refused: {}", describe(&error))))
+            Err(error) if is_permanent_rejection(&error) => {
+                _ = finished.insert(
+                    name,
+                    Some(format!("{recipient} was refused: {}", describe_error(&error))),
+                )
             }
-            Err(error) => deferred = Some(format!("{recipient}: {}", describe(&error))),
+            Err(error) => deferred = Some(format!("{recipient}: {}", describe_error(&error))),
         }
     }
     if !accepted.is_empty() {
         let failed = |error: SmtpError| {
             if error.is_permanent() {
-                DeliveryError::Refused(describe(&error))
+                DeliveryError::Refused(describe_error(&error))
             } else {
-                describe(&error).into()
+                describe_error(&error).into()
             }
         };
         server.command(Data).await.map_err(failed)?;

@@ -63,13 +63,13 @@ pub(crate) struct Notifier {
 }
 
 /// Returns the purpose under which a target is sealed. A target cannot be moved to another channel.
-fn purpose(name: &ChannelName) -> String {
+fn sealing_purpose(name: &ChannelName) -> String {
     format!("channel {name}")
 }
 
 impl Notifier {
     /// Encrypts a channel's target for the log.
-    pub(crate) fn seal(
+    pub(crate) fn encrypt_target(
         &self,
         name: &ChannelName,
         target: &ChannelTarget,
@@ -77,17 +77,18 @@ impl Notifier {
         let state = self.leader.state();
         let known = state.channel(name).map(|cursor| &cursor.channel.sealed_target);
         let known = known.into_iter().chain(state.proposed_secrets());
-        let sealed = self.keys.get().stored_values.reseal(&purpose(name), target, known);
+        let sealed =
+            self.keys.get().stored_values.seal_or_reuse(&sealing_purpose(name), target, known);
         sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
     }
 
     /// Decrypts a target of the channel `name`.
-    pub(crate) fn open(&self, name: &ChannelName, sealed: &str) -> Option<ChannelTarget> {
-        self.keys.get().stored_values.open(&purpose(name), sealed)
+    pub(crate) fn decrypt_target(&self, name: &ChannelName, sealed: &str) -> Option<ChannelTarget> {
+        self.keys.get().stored_values.open(&sealing_purpose(name), sealed)
     }
 
     /// Returns the time of a channel's waiting message and the latest error, if it is failing.
-    pub(crate) fn failure(&self, name: &ChannelName) -> Option<(Timestamp, String)> {
+    pub(crate) fn channel_failure(&self, name: &ChannelName) -> Option<(Timestamp, String)> {
         self.failures.lock().get(name).cloned()
     }
 
@@ -106,7 +107,7 @@ impl Notifier {
         finished: &mut FinishedRecipients,
         timeout: Duration,
     ) -> Result<(), DeliveryError> {
-        let target = self.open(&channel.name, &channel.sealed_target);
+        let target = self.decrypt_target(&channel.name, &channel.sealed_target);
         let target: ChannelTarget =
             target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
         let link = self.console_url.as_ref().map(|url| format!("{url}{}", message.path));
@@ -123,17 +124,17 @@ impl Notifier {
     /// Delivers messages and raises alerts whenever this node is the leader.
     pub(crate) async fn run(self: Arc<Self>, fleet: Arc<FleetTracker>) {
         loop {
-            self.leader.leads().await;
+            self.leader.wait_until_leader().await;
             tokio::select! {
-                () = self.leader.leads_no_more() => self.failures.lock().clear(),
+                () = self.leader.wait_until_not_leader() => self.failures.lock().clear(),
                 () = alerts::watch_edges(&self.leader, &fleet) => return,
-                () = self.supervise() => return,
+                () = self.supervise_channels() => return,
             }
         }
     }
 
     /// Keeps one task running for each channel, and restarts it when the channel changes.
-    async fn supervise(self: &Arc<Self>) {
+    async fn supervise_channels(self: &Arc<Self>) {
         let mut tasks: BTreeMap<ChannelName, (Channel, AbortOnDropHandle<()>)> = BTreeMap::new();
         let mut changes = self.leader.watch();
         loop {
@@ -142,7 +143,8 @@ impl Notifier {
             self.failures.lock().retain(|name, _| tasks.contains_key(name));
             for (name, cursor) in channels.iter() {
                 tasks.entry(name.clone()).or_insert_with(|| {
-                    let task = Arc::clone(self).follow(cursor.channel.clone(), cursor.delivered);
+                    let task =
+                        Arc::clone(self).run_channel(cursor.channel.clone(), cursor.delivered);
                     (cursor.channel.clone(), AbortOnDropHandle::new(tokio::spawn(task)))
                 });
             }
@@ -152,15 +154,15 @@ impl Notifier {
         }
     }
 
-    async fn follow(self: Arc<Self>, channel: Channel, mut delivered: EventSeq) {
+    async fn run_channel(self: Arc<Self>, channel: Channel, mut delivered: EventSeq) {
         loop {
-            let Err(error) = self.deliver_after(&channel, &mut delivered).await;
+            let Err(error) = self.deliver_from_cursor(&channel, &mut delivered).await;
             tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
             tokio::time::sleep(RESUME_AFTER).await;
         }
     }
 
-    async fn deliver_after(
+    async fn deliver_from_cursor(
         &self,
         channel: &Channel,
         delivered: &mut EventSeq,
@@ -180,7 +182,7 @@ impl Notifier {
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
                 let message = Notification::of(&state, envelope);
                 if let Some(message) = message.filter(|message| channel.filter.matches(message)) {
-                    self.deliver(channel, &message).await;
+                    self.deliver_with_retry(channel, &message).await;
                     has_sent = true;
                 }
                 *delivered = envelope.seq;
@@ -198,7 +200,7 @@ impl Notifier {
     }
 
     /// Retries until the target accepts or refuses `message`, or the message is too old.
-    async fn deliver(&self, channel: &Channel, message: &Notification) {
+    async fn deliver_with_retry(&self, channel: &Channel, message: &Notification) {
         let (name, mut backoff) = (&channel.name, RETRY);
         let mut finished = FinishedRecipients::new();
         while let Err(error) = self.send((channel, message), &mut finished, SEND_TIMEOUT).await {

@@ -32,7 +32,7 @@ fn details(message: &Notification) -> Vec<String> {
     details.into_iter().flatten().collect()
 }
 
-pub(super) fn webhook(message: &Notification, link: Option<&str>) -> Value {
+pub(super) fn webhook_body(message: &Notification, link: Option<&str>) -> Value {
     let mut data = json!(message.facts);
     data["title"] = json!(message.title);
     data["summary"] = json!(message.summary);
@@ -44,7 +44,7 @@ pub(super) fn webhook(message: &Notification, link: Option<&str>) -> Value {
 }
 
 /// Table names come from anyone, so they appear only as plain text. They cannot mention or link.
-pub(super) fn slack(message: &Notification, link: Option<&str>) -> Value {
+pub(super) fn slack_body(message: &Notification, link: Option<&str>) -> Value {
     let plain = |text: &str| {
         let text: String = text.chars().take(SLACK_TEXT_CHARS_MAX).collect();
         json!({ "type": "plain_text", "text": text, "emoji": false })

@@ -102,13 +102,14 @@ impl ChannelTarget {
             Self::Email(mail) => {
                 return mail.send((&url, allow_private), message, link, finished).await;
             }
-            Self::Slack { .. } => (payload::slack(message, link).to_string(), Vec::new()),
+            Self::Slack { .. } => (payload::slack_body(message, link).to_string(), Vec::new()),
             Self::Webhook { secret, .. } => {
-                let (body, time) = (payload::webhook(message, link).to_string(), now.seconds());
+                let (body, time) =
+                    (payload::webhook_body(message, link).to_string(), now.seconds());
                 let headers = vec![
                     ("webhook-id", message.id.clone()),
                     ("webhook-timestamp", time.to_string()),
-                    ("webhook-signature", signature(secret, &message.id, time, &body)),
+                    ("webhook-signature", webhook_signature(secret, &message.id, time, &body)),
                 ];
                 (body, headers)
             }
@@ -118,7 +119,7 @@ impl ChannelTarget {
 }
 
 /// Returns a symmetric signature as in the Standard Webhooks specification.
-fn signature(secret: &[u8], id: &str, seconds: i64, body: &str) -> String {
+fn webhook_signature(secret: &[u8], id: &str, seconds: i64, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
     format!("v1,{}", STANDARD.encode(hmac::sign(&key, format!("{id}.{seconds}.{body}").as_bytes())))
 }
@@ -150,7 +151,10 @@ async fn post(
     let response =
         request.body(body).timeout(ANSWER_TIMEOUT).send().await.map_err(http_client::describe)?;
     let problem = format!("the target answered {}", response.status());
-    let pause = response.headers().get(RETRY_AFTER).and_then(|it| pause(it.to_str().ok()?, now));
+    let pause = response
+        .headers()
+        .get(RETRY_AFTER)
+        .and_then(|it| parse_retry_after(it.to_str().ok()?, now));
     match (response.status().as_u16(), pause) {
         (200..300, _) => Ok(()),
         (300..400, _) => {
@@ -166,7 +170,7 @@ async fn post(
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date.
-fn pause(header: &str, now: Timestamp) -> Option<Duration> {
+fn parse_retry_after(header: &str, now: Timestamp) -> Option<Duration> {
     let now = std::time::UNIX_EPOCH + Duration::from_micros(now.0.unsigned_abs());
     let until_date =
         || Some(httpdate::parse_http_date(header).ok()?.duration_since(now).unwrap_or_default());

@@ -23,7 +23,11 @@ const ADMINS: AdmittedGroups = Some(&[GROUP_ADMINS]);
 /// For a method that takes no principal's token.
 const NONE: AdmittedGroups = Some(&[]);
 
-const fn admin(method: &'static str, credential: Credential, groups: AdmittedGroups) -> Operation {
+const fn admin_rpc(
+    method: &'static str,
+    credential: Credential,
+    groups: AdmittedGroups,
+) -> Operation {
     Operation {
         service: "AdminService",
         method,
@@ -35,20 +39,24 @@ const fn admin(method: &'static str, credential: Credential, groups: AdmittedGro
     }
 }
 
-const fn cluster(
+const fn cluster_rpc(
     method: &'static str,
     credential: Credential,
     groups: AdmittedGroups,
 ) -> Operation {
-    Operation { service: "ClusterService", ..admin(method, credential, groups) }
+    Operation { service: "ClusterService", ..admin_rpc(method, credential, groups) }
 }
 
-const fn edge(method: &'static str, credential: Credential) -> Operation {
-    Operation { service: "EdgeService", ..admin(method, credential, NONE) }
+const fn edge_rpc(method: &'static str, credential: Credential) -> Operation {
+    Operation { service: "EdgeService", ..admin_rpc(method, credential, NONE) }
 }
 
-const fn replication(method: &'static str) -> Operation {
-    Operation { service: "ReplicationService", routing: Local, ..admin(method, ControlNode, NONE) }
+const fn replication_rpc(method: &'static str) -> Operation {
+    Operation {
+        service: "ReplicationService",
+        routing: Local,
+        ..admin_rpc(method, ControlNode, NONE)
+    }
 }
 
 const fn route(
@@ -71,226 +79,226 @@ pub fn find(path: &str) -> Option<&'static Operation> {
 #[rustfmt::skip]
 pub static OPERATIONS: &[Operation] = &[
     // Configuration. `decide` authorizes each command.
-    admin("Submit", Token, ANY).size(Medium).http(&[
+    admin_rpc("Submit", Token, ANY).size(Medium).http(&[
         route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
-            .fills("add_principal.principal"),
+            .into_field("add_principal.principal"),
         route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")
-            .fills("disable_principal"),
+            .into_field("disable_principal"),
         route("POST", "/principals/{id}/enable", "enable_principal", "Enable a principal. For `admins`.")
-            .fills("enable_principal"),
-        route("PUT", "/principals/{id}/groups", "set_groups", "Replace a principal's groups. For `admins`.").fills("set_groups"),
+            .into_field("enable_principal"),
+        route("PUT", "/principals/{id}/groups", "set_groups", "Replace a principal's groups. For `admins`.").into_field("set_groups"),
         route("POST", "/principals/{id}/passwords", "add_password", "Add a service's password as SCRAM keys. For `admins`.")
-            .fills("set_password"),
+            .into_field("set_password"),
         route("DELETE", "/principals/{id}/passwords/{number}", "remove_password", "Remove a service's password. For `admins`.")
-            .fills("remove_password"),
+            .into_field("remove_password"),
         route("DELETE", "/principals/{principal}/tokens", "revoke_all_tokens", "Revoke all tokens of a principal.")
-            .fills("revoke_all_tokens"),
-        route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").fills("revoke_token"),
+            .into_field("revoke_all_tokens"),
+        route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").into_field("revoke_token"),
         route("POST", "/cluster/two-administrators/options", "set_rule_options", "Change the open groups or step-up. For `admins`.")
-            .fills("set_rule_options"),
-        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").fills("review_access"),
+            .into_field("set_rule_options"),
+        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").into_field("review_access"),
         route("PUT", "/environments/{name}", "set_environment", "Add or replace an environment. For `admins`.")
-            .fills("add_environment.environment"),
-        route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").fills("add_database.database"),
-        route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").fills("remove_database"),
+            .into_field("add_environment.environment"),
+        route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").into_field("add_database.database"),
+        route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").into_field("remove_database"),
         route("PUT", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "set_column_tag", "Tag a column. For `admins` and `dba`.")
-            .fills("override_classification"),
+            .into_field("override_classification"),
         route("DELETE", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "reset_column_tag", "Remove a manual tag. For `admins` and `dba`.")
-            .fills("reset_classification"),
-        route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").fills("apply_policies"),
-        route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").fills("vote_approval"),
+            .into_field("reset_classification"),
+        route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").into_field("apply_policies"),
+        route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").into_field("vote_approval"),
         route("POST", "/approvals/{id}/confirm", "confirm_approval", "Confirm a held statement of your agent.")
-            .fills("confirm_approval"),
+            .into_field("confirm_approval"),
         route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
-            .fills("revoke_approval"),
-        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").fills("remove_edge"),
+            .into_field("revoke_approval"),
+        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").into_field("remove_edge"),
         route("POST", "/edges/{id}/drain", "drain_edge", "Stop an edge from accepting sessions. For `admins`.")
-            .fills("drain_edge"),
+            .into_field("drain_edge"),
         route("POST", "/edges/{id}/resume", "resume_edge", "Let a drained edge accept sessions. For `admins`.")
-            .fills("resume_edge"),
+            .into_field("resume_edge"),
     ]),
-    admin("Apply", Token, ADMINS).size(Medium).http(&[
+    admin_rpc("Apply", Token, ADMINS).size(Medium).http(&[
         route("POST", "/changes", "apply_changes", "Make several changes at once, or none of them."),
     ]),
-    admin("ListEnvironments", Token, ANY).http(&[
+    admin_rpc("ListEnvironments", Token, ANY).http(&[
         route("GET", "/environments", "list_environments", "List the environments that you can see.")
-            .pages("environments", &["name"]),
+            .paginate("environments", &["name"]),
     ]),
-    admin("ListDatabases", TokenOrDelegation, ANY).http(&[
+    admin_rpc("ListDatabases", TokenOrDelegation, ANY).http(&[
         route("GET", "/databases", "list_databases", "List the databases that you can see.")
-            .pages("databases", &["environment", "name"]),
+            .paginate("databases", &["environment", "name"]),
     ]),
-    admin("FindEdges", TokenOrDelegation, ANY).http(&[
+    admin_rpc("FindEdges", TokenOrDelegation, ANY).http(&[
         route("GET", "/databases/{database}/edges", "find_edges", "Get the addresses at which a database is served."),
     ]),
-    admin("ShowClassification", Token, Some(&APPROVAL_READERS)).http(&[
+    admin_rpc("ShowClassification", Token, Some(&APPROVAL_READERS)).http(&[
         route("GET", "/databases/{database}/columns", "list_columns", "List a database's columns with their tags.")
-            .pages("columns", &["schema", "relation", "column"]),
+            .paginate("columns", &["schema", "relation", "column"]),
     ]),
-    admin("ShowPolicies", Token, Some(&READERS)).http(&[
+    admin_rpc("ShowPolicies", Token, Some(&READERS)).http(&[
         route("GET", "/policy", "get_policy", "Get the policy's files."),
     ]),
-    admin("ListRules", Token, Some(&APPROVAL_READERS)).http(&[
-        route("GET", "/policy/rules", "list_rules", "List the rules in force.").pages("rules", &["id"]),
+    admin_rpc("ListRules", Token, Some(&APPROVAL_READERS)).http(&[
+        route("GET", "/policy/rules", "list_rules", "List the rules in force.").paginate("rules", &["id"]),
     ]),
-    admin("ListEvents", Token, Some(&READERS)).http(&[
+    admin_rpc("ListEvents", Token, Some(&READERS)).http(&[
         route("GET", "/events", "stream_events", "Read the event log."),
     ]),
 
     // Identities and logins.
-    admin("WhoAmI", TokenOrDelegation, ANY).http(&[
+    admin_rpc("WhoAmI", TokenOrDelegation, ANY).http(&[
         route("GET", "/whoami", "whoami", "Get the principal of your token."),
     ]),
-    admin("ListIdentities", Token, Some(&READERS)).http(&[
-        route("GET", "/principals", "list_principals", "List users, services and agents.").pages("principals", &["id"]),
+    admin_rpc("ListIdentities", Token, Some(&READERS)).http(&[
+        route("GET", "/principals", "list_principals", "List users, services and agents.").paginate("principals", &["id"]),
     ]),
-    admin("ListPasswords", Token, Some(&READERS)).http(&[
+    admin_rpc("ListPasswords", Token, Some(&READERS)).http(&[
         route("GET", "/principals/{id}/passwords", "list_passwords", "List a service's passwords.")
-            .pages("passwords", &["number"]),
+            .paginate("passwords", &["number"]),
     ]),
-    admin("IssueToken", Token, ANY).http(&[
+    admin_rpc("IssueToken", Token, ANY).http(&[
         route("POST", "/tokens", "issue_token", "Issue a token for yourself, your agent or a service."),
     ]),
-    admin("ListTokens", Token, ANY).http(&[
-        route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").pages("tokens", &["id"]),
+    admin_rpc("ListTokens", Token, ANY).http(&[
+        route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").paginate("tokens", &["id"]),
     ]),
-    admin("StartDelegation", Token, ANY).http(&[
+    admin_rpc("StartDelegation", Token, ANY).http(&[
         route("POST", "/delegations", "start_delegation", "Let an agent act for you."),
     ]),
-    admin("ListDelegations", TokenOrDelegation, ANY).http(&[
-        route("GET", "/delegations", "list_delegations", "List the running delegations.").pages("delegations", &["id"]),
+    admin_rpc("ListDelegations", TokenOrDelegation, ANY).http(&[
+        route("GET", "/delegations", "list_delegations", "List the running delegations.").paginate("delegations", &["id"]),
     ]),
-    admin("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).http(&[
+    admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).http(&[
         route("POST", "/invitations", "invite", "Invite a user."),
     ]),
-    admin("UseInvitation", InMessage, NONE),
-    admin("LogIn", InMessage, NONE),
-    admin("ListProviders", Public, NONE),
-    admin("StartLogin", Public, NONE),
-    admin("FinishLogin", InMessage, NONE),
-    admin("RefreshLogin", InMessage, NONE),
-    admin("LogOut", InMessage, NONE),
-    admin("LogInWorkload", InMessage, NONE).http(&[
+    admin_rpc("UseInvitation", InMessage, NONE),
+    admin_rpc("LogIn", InMessage, NONE),
+    admin_rpc("ListProviders", Public, NONE),
+    admin_rpc("StartLogin", Public, NONE),
+    admin_rpc("FinishLogin", InMessage, NONE),
+    admin_rpc("RefreshLogin", InMessage, NONE),
+    admin_rpc("LogOut", InMessage, NONE),
+    admin_rpc("LogInWorkload", InMessage, NONE).http(&[
         route("POST", "/workload-logins", "log_in_workload", "Exchange a platform's JWT for a service's token."),
     ]),
-    admin("CreateConsoleLink", Token, ANY),
-    admin("RedeemConsoleLink", InMessage, NONE),
-    admin("Scim", ScimToken, NONE).size(Medium),
-    admin("ListTrusts", Token, Some(&READERS)).http(&[
+    admin_rpc("CreateConsoleLink", Token, ANY),
+    admin_rpc("RedeemConsoleLink", InMessage, NONE),
+    admin_rpc("Scim", ScimToken, NONE).size(Medium),
+    admin_rpc("ListTrusts", Token, Some(&READERS)).http(&[
         route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
-            .pages("settings", &[]),
+            .paginate("settings", &[]),
     ]),
-    admin("ChangeTrust", Token, ADMINS).http(&[
-        route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").fills("add.provider"),
-        route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").fills("remove_provider"),
-        route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").fills("add.scim_token"),
-        route("DELETE", "/scim-tokens/{provider}", "remove_scim_token", "Revoke a provider's SCIM token.").fills("remove_scim_token"),
-        route("POST", "/group-mappings", "add_mapping", "Map a provider's group to a group in Writ.").fills("add.mapping"),
+    admin_rpc("ChangeTrust", Token, ADMINS).http(&[
+        route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").into_field("add.provider"),
+        route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").into_field("remove_provider"),
+        route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").into_field("add.scim_token"),
+        route("DELETE", "/scim-tokens/{provider}", "remove_scim_token", "Revoke a provider's SCIM token.").into_field("remove_scim_token"),
+        route("POST", "/group-mappings", "add_mapping", "Map a provider's group to a group in Writ.").into_field("add.mapping"),
         route("DELETE", "/group-mappings/{provider}/{provider_group}/{group}", "remove_mapping", "Remove a group mapping.")
-            .fills("remove_mapping"),
-        route("POST", "/account-links", "link_account", "Link a user to an account at a provider.").fills("add.link"),
-        route("POST", "/workload-rules", "add_workload", "Add or replace a workload rule.").fills("add.workload"),
-        route("DELETE", "/workload-rules/{name}", "remove_workload", "Remove a workload rule.").fills("remove_workload"),
+            .into_field("remove_mapping"),
+        route("POST", "/account-links", "link_account", "Link a user to an account at a provider.").into_field("add.link"),
+        route("POST", "/workload-rules", "add_workload", "Add or replace a workload rule.").into_field("add.workload"),
+        route("DELETE", "/workload-rules/{name}", "remove_workload", "Remove a workload rule.").into_field("remove_workload"),
     ]),
 
     // Approvals and notifications.
-    admin("ListApprovals", Token, ANY).http(&[
-        route("GET", "/approvals", "list_approvals", "List the requests that you can see.").pages("approvals", &["id"]),
+    admin_rpc("ListApprovals", Token, ANY).http(&[
+        route("GET", "/approvals", "list_approvals", "List the requests that you can see.").paginate("approvals", &["id"]),
     ]),
-    admin("ShowApproval", Token, ANY).http(&[
+    admin_rpc("ShowApproval", Token, ANY).http(&[
         route("GET", "/approvals/{id}", "get_approval", "Get one request."),
     ]),
-    admin("WatchApprovals", Token, ANY).http(&[
+    admin_rpc("WatchApprovals", Token, ANY).http(&[
         route("GET", "/approval-updates", "watch_approvals", "Stream the pending requests, and then each change."),
     ]),
-    admin("RequestAccess", Token, ANY).http(&[
+    admin_rpc("RequestAccess", Token, ANY).http(&[
         route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
     ]),
-    admin("RequestDeployment", Token, ANY).http(&[
+    admin_rpc("RequestDeployment", Token, ANY).http(&[
         route("POST", "/deployments", "request_deployment", "Request approval for a run of a migration tool."),
     ]),
-    admin("RunDeployment", Token, ANY).http(&[
+    admin_rpc("RunDeployment", Token, ANY).http(&[
         route("POST", "/deployments/{id}/run", "run_deployment", "Start, keep alive or end a deployment. Repeat it within a minute."),
     ]),
-    admin("ObserveService", Token, ADMINS).http(&[
+    admin_rpc("ObserveService", Token, ADMINS).http(&[
         route("POST", "/principals/{service}/observe", "observe_service", "Request observe mode for a service."),
     ]),
-    admin("ListChannels", Token, Some(&READERS)).http(&[
-        route("GET", "/channels", "list_channels", "List the notification channels.").pages("channels", &["name"]),
+    admin_rpc("ListChannels", Token, Some(&READERS)).http(&[
+        route("GET", "/channels", "list_channels", "List the notification channels.").paginate("channels", &["name"]),
     ]),
-    admin("AddChannel", Token, ADMINS).http(&[
+    admin_rpc("AddChannel", Token, ADMINS).http(&[
         route("POST", "/channels", "add_channel", "Add a notification channel."),
     ]),
-    admin("RemoveChannel", Token, ADMINS).http(&[
+    admin_rpc("RemoveChannel", Token, ADMINS).http(&[
         route("DELETE", "/channels/{name}", "remove_channel", "Remove a notification channel."),
     ]),
-    admin("ShowChannelSecret", Token, ADMINS).http(&[
+    admin_rpc("ShowChannelSecret", Token, ADMINS).http(&[
         route("GET", "/channels/{name}/secret", "get_channel_secret", "Get the signing key that Writ generated for your webhook."),
     ]),
-    admin("TestChannel", Token, ADMINS).http(&[
+    admin_rpc("TestChannel", Token, ADMINS).http(&[
         route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),
     ]),
 
     // The fleet and the cluster.
-    admin("IssueJoinToken", Token, ADMINS).http(&[
+    admin_rpc("IssueJoinToken", Token, ADMINS).http(&[
         route("POST", "/join-tokens", "issue_join_token", "Issue a join token for an edge or a lake."),
     ]),
-    admin("ListEdges", Token, Some(&APPROVAL_READERS)).http(&[
-        route("GET", "/edges", "list_edges", "List edges and lakes.").pages("edges", &["id"]),
+    admin_rpc("ListEdges", Token, Some(&APPROVAL_READERS)).http(&[
+        route("GET", "/edges", "list_edges", "List edges and lakes.").paginate("edges", &["id"]),
     ]),
-    admin("ListSessions", Token, ANY).http(&[
-        route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").pages("edges", &["edge"]),
+    admin_rpc("ListSessions", Token, ANY).http(&[
+        route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").paginate("edges", &["edge"]),
     ]),
-    admin("KillSession", Token, ANY).http(&[
+    admin_rpc("KillSession", Token, ANY).http(&[
         route("POST", "/sessions/{session}/kill", "kill_session", "End a session."),
     ]),
-    admin("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
+    admin_rpc("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
         route("GET", "/cluster", "get_cluster", "Get the status of the control plane."),
     ]),
-    admin("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).http(&[
+    admin_rpc("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).http(&[
         route("PUT", "/cluster/two-administrators", "set_administrator_rule", "Turn the two-administrator rule on or off."),
     ]),
-    admin("Backup", Machine(Backup), NONE).routing(Local),
-    cluster("ShowCa", Public, NONE),
-    cluster("InviteNode", Machine(NodeInvitation), NONE),
-    cluster("JoinCluster", InMessage, NONE),
-    cluster("AdmitWorkload", InMessage, NONE),
-    cluster("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).http(&[
+    admin_rpc("Backup", Machine(Backup), NONE).routing(Local),
+    cluster_rpc("ShowCa", Public, NONE),
+    cluster_rpc("InviteNode", Machine(NodeInvitation), NONE),
+    cluster_rpc("JoinCluster", InMessage, NONE),
+    cluster_rpc("AdmitWorkload", InMessage, NONE),
+    cluster_rpc("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).http(&[
         route("POST", "/cluster/nodes/{id}/promote", "promote_node", "Make a node a voter."),
     ]),
-    cluster("RemoveNode", Token, ADMINS).http(&[
+    cluster_rpc("RemoveNode", Token, ADMINS).http(&[
         route("DELETE", "/cluster/nodes/{id}", "remove_node", "Remove a control plane node."),
     ]),
-    cluster("LeadByNode", Token, ADMINS).http(&[
+    cluster_rpc("LeadByNode", Token, ADMINS).http(&[
         route("POST", "/cluster/nodes/{id}/lead", "transfer_leadership", "Make a node the leader."),
     ]),
-    cluster("FinalizeUpgrade", Token, ADMINS).http(&[
+    cluster_rpc("FinalizeUpgrade", Token, ADMINS).http(&[
         route("POST", "/cluster/finalize", "finalize_upgrade", "Finalize an upgrade."),
     ]),
-    cluster("RotateKeys", Token, ADMINS).http(&[
+    cluster_rpc("RotateKeys", Token, ADMINS).http(&[
         route("POST", "/cluster/keys/rotate", "rotate_keys", "Rotate the cluster's keys."),
     ]),
-    cluster("RetireKeys", Token, ADMINS).http(&[
+    cluster_rpc("RetireKeys", Token, ADMINS).http(&[
         route("POST", "/cluster/keys/retire", "retire_keys", "Stop trusting the previous keys."),
     ]),
 
     // Calls of edges, lakes and other control plane nodes.
-    edge("Enroll", InMessage),
-    edge("Renew", InMessage),
-    edge("Subscribe", Node).size(Large).routing(LeaderStream),
-    edge("ReportClassification", Edge).size(Large),
-    edge("RequestApproval", Edge).size(Large),
-    edge("WatchApproval", Edge),
-    edge("UseGrant", Edge),
-    edge("CancelApproval", Edge),
-    edge("FinishApproval", Edge),
-    edge("FindApprovals", Edge),
-    edge("SuspendTemplate", Edge),
-    edge("ReportDeployment", Edge).size(Large),
-    replication("Append").size(Large),
-    replication("Elect"),
-    replication("HandOver"),
-    replication("EventsHeld"),
-    replication("Install").size(Large),
-    replication("InstallKeys"),
+    edge_rpc("Enroll", InMessage),
+    edge_rpc("Renew", InMessage),
+    edge_rpc("Subscribe", Node).size(Large).routing(LeaderStream),
+    edge_rpc("ReportClassification", Edge).size(Large),
+    edge_rpc("RequestApproval", Edge).size(Large),
+    edge_rpc("WatchApproval", Edge),
+    edge_rpc("UseGrant", Edge),
+    edge_rpc("CancelApproval", Edge),
+    edge_rpc("FinishApproval", Edge),
+    edge_rpc("FindApprovals", Edge),
+    edge_rpc("SuspendTemplate", Edge),
+    edge_rpc("ReportDeployment", Edge).size(Large),
+    replication_rpc("Append").size(Large),
+    replication_rpc("Elect"),
+    replication_rpc("HandOver"),
+    replication_rpc("EventsHeld"),
+    replication_rpc("Install").size(Large),
+    replication_rpc("InstallKeys"),
 ];

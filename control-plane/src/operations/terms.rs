@@ -122,11 +122,11 @@ pub struct HttpRoute {
 }
 
 impl HttpRoute {
-    pub(super) const fn fills(self, field: &'static str) -> Self {
+    pub(super) const fn into_field(self, field: &'static str) -> Self {
         Self { field, ..self }
     }
 
-    pub(super) const fn pages(self, list: &'static str, key: &'static [&'static str]) -> Self {
+    pub(super) const fn paginate(self, list: &'static str, key: &'static [&'static str]) -> Self {
         Self { list: Some((list, key)), ..self }
     }
 }

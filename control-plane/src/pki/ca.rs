@@ -72,7 +72,7 @@ impl fmt::Display for CertificateSubject {
 impl CertificateSubject {
     /// Returns the lifetime of this subject's certificates.
     #[must_use]
-    pub fn certificate_valid(&self) -> DurationMs {
+    pub fn certificate_lifetime(&self) -> DurationMs {
         match self {
             Self::Node(NodeKind::Edge, _) => EDGE_CERTIFICATE_VALID,
             Self::Node(NodeKind::Lake, _) => LAKE_CERTIFICATE_VALID,
@@ -80,7 +80,7 @@ impl CertificateSubject {
         }
     }
 
-    fn named(peer: &PeerIdentity) -> Option<Self> {
+    fn from_peer_identity(peer: &PeerIdentity) -> Option<Self> {
         match peer.role {
             PeerRole::Edge => Some(Self::Node(NodeKind::Edge, peer.name.parse().ok()?)),
             PeerRole::Lake => Some(Self::Node(NodeKind::Lake, peer.name.parse().ok()?)),
@@ -91,8 +91,8 @@ impl CertificateSubject {
     /// Returns the subject of `certificate`. The TLS layer has already verified that this CA signed
     /// it.
     #[must_use]
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        PeerIdentity::of(certificate).ok().as_ref().and_then(Self::named)
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
+        PeerIdentity::of(certificate).ok().as_ref().and_then(Self::from_peer_identity)
     }
 }
 
@@ -102,7 +102,7 @@ pub struct SigningRequest(CertificateSigningRequestParams);
 
 impl SigningRequest {
     /// Parses a PEM request and verifies its signature.
-    pub fn read(pem: &str) -> Result<Self, CaError> {
+    pub fn from_pem(pem: &str) -> Result<Self, CaError> {
         if pem.len() > CSR_BYTES_MAX {
             return Err(CaError::Request(format!("it is larger than {CSR_BYTES_MAX} bytes")));
         }
@@ -113,7 +113,7 @@ impl SigningRequest {
     /// Returns the SHA-256 of the public key. It equals [`writ_node::peer::key_digest`] of the
     /// issued certificate.
     #[must_use]
-    pub fn key(&self) -> EventHash {
+    pub fn key_digest(&self) -> EventHash {
         EventHash::of(self.0.public_key.der_bytes())
     }
 }
@@ -146,12 +146,12 @@ impl fmt::Debug for CertificateAuthority {
     }
 }
 
-fn authority(error: impl fmt::Display) -> CaError {
+fn authority_error(error: impl fmt::Display) -> CaError {
     CaError::Authority(error.to_string())
 }
 
-fn moment(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
-    time::OffsetDateTime::from_unix_timestamp(at.seconds()).map_err(authority)
+fn to_datetime(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
+    time::OffsetDateTime::from_unix_timestamp(at.seconds()).map_err(authority_error)
 }
 
 /// Returns the parameters of a CA certificate.
@@ -164,16 +164,17 @@ fn authority_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, 
     params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
-    params.not_after = moment(now.plus(CA_CERTIFICATE_VALID))?;
+    params.not_before = to_datetime(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
+    params.not_after = to_datetime(now.plus(CA_CERTIFICATE_VALID))?;
     Ok(params)
 }
 
 impl CertificateAuthority {
     /// Generates a new authority. Returns its certificate and key, both in PEM format.
     pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
-        let key = KeyPair::generate().map_err(authority)?;
-        let certificate = authority_params(cluster, now)?.self_signed(&key).map_err(authority)?;
+        let key = KeyPair::generate().map_err(authority_error)?;
+        let certificate =
+            authority_params(cluster, now)?.self_signed(&key).map_err(authority_error)?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
 
@@ -183,9 +184,10 @@ impl CertificateAuthority {
         key_pem: &str,
         random: RandomSource,
     ) -> Result<Self, CaError> {
-        let key = KeyPair::from_pem(key_pem).map_err(authority)?;
-        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(authority)?;
-        let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).map_err(authority)?;
+        let key = KeyPair::from_pem(key_pem).map_err(authority_error)?;
+        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(authority_error)?;
+        let der =
+            CertificateDer::from_pem_slice(certificate_pem.as_bytes()).map_err(authority_error)?;
         let pem = certificate_pem.to_owned();
         Ok(Self { issuer, pem, der, cross_certificates: Vec::new(), random })
     }
@@ -199,11 +201,11 @@ impl CertificateAuthority {
         successor_key_pem: &str,
         now: Timestamp,
     ) -> Result<Vec<String>, CaError> {
-        let key = KeyPair::from_pem(successor_key_pem).map_err(authority)?;
+        let key = KeyPair::from_pem(successor_key_pem).map_err(authority_error)?;
         let mut params = authority_params(cluster, now)?;
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(self.serial_number());
-        let newest = params.signed_by(&key, &self.issuer).map_err(authority)?.pem();
+        let newest = params.signed_by(&key, &self.issuer).map_err(authority_error)?.pem();
         let all = std::iter::once(newest).chain(self.cross_certificates.iter().cloned());
         Ok(all.take(CROSS_CERTIFICATES_MAX).collect())
     }
@@ -245,7 +247,7 @@ impl CertificateAuthority {
         &self.der
     }
 
-    fn params(
+    fn leaf_params(
         &self,
         subject: &CertificateSubject,
         host_names: &[String],
@@ -260,8 +262,8 @@ impl CertificateAuthority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        params.not_before = moment(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
-        params.not_after = moment(now.plus(subject.certificate_valid()))?;
+        params.not_before = to_datetime(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
+        params.not_after = to_datetime(now.plus(subject.certificate_lifetime()))?;
         params.serial_number = Some(self.serial_number());
         Ok(params)
     }
@@ -275,27 +277,27 @@ impl CertificateAuthority {
         host_names: &[String],
         now: Timestamp,
     ) -> Result<String, CaError> {
-        let params = self.params(subject, host_names, now)?;
+        let params = self.leaf_params(subject, host_names, now)?;
         let key = &request.0.public_key;
-        let certificate = params.signed_by(key, &self.issuer).map_err(authority)?;
+        let certificate = params.signed_by(key, &self.issuer).map_err(authority_error)?;
         Ok(self.chain_pem(&certificate))
     }
 
     /// Generates a new key and certificate for this process.
-    pub fn own(
+    pub fn issue_own_certificate(
         &self,
         subject: &CertificateSubject,
         host_names: &[String],
         now: Timestamp,
     ) -> Result<OwnCertificate, CaError> {
-        let key = KeyPair::generate().map_err(authority)?;
-        let mut params = self.params(subject, host_names, now)?;
-        params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(authority)?;
+        let key = KeyPair::generate().map_err(authority_error)?;
+        let mut params = self.leaf_params(subject, host_names, now)?;
+        params.not_before = to_datetime(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(authority_error)?;
         let certificate_pem = self.chain_pem(&certificate);
         let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
         Ok(OwnCertificate {
-            chain: chain.collect::<Result<_, _>>().map_err(authority)?,
+            chain: chain.collect::<Result<_, _>>().map_err(authority_error)?,
             certificate_pem,
             key_pem: key.serialize_pem(),
             key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
@@ -318,19 +320,19 @@ mod tests {
     }
 
     #[test]
-    fn a_request_chooses_only_its_key() {
+    fn issued_certificate_takes_only_the_public_key_from_the_csr() {
         let key = KeyPair::generate().expect("a key");
         let mut asked = CertificateParams::new(vec!["bank.example".to_owned()]).expect("params");
         let uri = "writ://edge/other".try_into().expect("a uri");
         asked.subject_alt_names.push(SanType::URI(uri));
         asked.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let csr = asked.serialize_request(&key).expect("a request").pem().expect("pem");
-        let csr = SigningRequest::read(&csr).expect("signed by its key");
+        let csr = SigningRequest::from_pem(&csr).expect("signed by its key");
         let subject = CertificateSubject::Node(NodeKind::Edge, "edge-1".parse().expect("id"));
         let signed = ca().sign(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
         let der = CertificateDer::from_pem_slice(signed.as_bytes()).expect("pem");
-        assert_eq!(writ_node::peer::key_digest(&der), Ok(csr.key().0));
-        assert_eq!(CertificateSubject::of(&der), Some(subject));
+        assert_eq!(writ_node::peer::key_digest(&der), Ok(csr.key_digest().0));
+        assert_eq!(CertificateSubject::from_certificate(&der), Some(subject));
         let (_, parsed) = X509Certificate::from_der(&der).expect("x509");
         assert!(!parsed.is_ca());
         let names = parsed.subject_alternative_name().expect("names").expect("names");
@@ -338,15 +340,15 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_not_signed() {
+    fn malformed_or_oversized_csr_is_rejected() {
         for csr in ["", "hello", &"x".repeat(CSR_BYTES_MAX + 1)] {
-            let refused = SigningRequest::read(csr).err();
+            let refused = SigningRequest::from_pem(csr).err();
             assert!(matches!(refused, Some(CaError::Request(_))), "{refused:?}");
         }
     }
 
     #[test]
-    fn a_request_for_somebody_elses_key_is_none() {
+    fn csr_with_a_substituted_public_key_is_rejected() {
         let (own, other) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("one"));
         let csr = |key| CertificateParams::default().serialize_request(key).expect("a request");
         let (own, other) = (csr(&own), csr(&other));
@@ -362,7 +364,7 @@ mod tests {
         forged[place..place + theirs.len()].copy_from_slice(&theirs);
         let read = |der: &[u8]| {
             let body = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, der);
-            SigningRequest::read(&format!(
+            SigningRequest::from_pem(&format!(
                 "-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n"
             ))
         };
@@ -371,12 +373,15 @@ mod tests {
     }
 
     #[test]
-    fn identities_round_trip() {
+    fn peer_identity_round_trips_through_certificate_subject() {
         for text in ["writ://edge/a", "writ://lake/b", "writ://control-plane/3"] {
             let peer = PeerIdentity::parse(text).expect("an identity");
-            assert_eq!(CertificateSubject::named(&peer).expect("a subject").to_string(), text);
+            assert_eq!(
+                CertificateSubject::from_peer_identity(&peer).expect("a subject").to_string(),
+                text
+            );
         }
         let peer = PeerIdentity::parse("writ://control-plane/x").expect("an identity");
-        assert_eq!(CertificateSubject::named(&peer), None, "its nodes have numbers");
+        assert_eq!(CertificateSubject::from_peer_identity(&peer), None, "its nodes have numbers");
     }
 }

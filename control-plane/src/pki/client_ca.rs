@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_certificates_of_cas_are_taken() {
+    fn client_ca_bundle_must_contain_only_ca_certificates() {
         let key = KeyPair::generate().expect("a key");
         let leaf = CertificateParams::new(vec!["x".to_owned()]).expect("params");
         let mut ca = leaf.clone();

@@ -77,14 +77,14 @@ impl SigningKey {
 
     /// Returns the raw 32-byte public key.
     #[must_use]
-    pub(crate) fn public(&self) -> Vec<u8> {
+    pub(crate) fn public_key(&self) -> Vec<u8> {
         self.pair.public_key().as_ref().to_vec()
     }
 
     /// Returns the public key that verifies tokens signed with this key.
     #[must_use]
     pub(crate) fn token_key(&self) -> TokenKey {
-        TokenKey { id: self.id.clone(), ed25519_public: self.public() }
+        TokenKey { id: self.id.clone(), ed25519_public: self.public_key() }
     }
 }
 
@@ -131,7 +131,7 @@ pub(super) struct KeysInUse {
 impl KeysInUse {
     pub(super) fn load(dir: &Path) -> Result<Self, KeysError> {
         let path = dir.join(IN_USE);
-        read(&path)?.map_or_else(|| Ok(Self::default()), |bytes| parse(&path, &bytes))
+        read_if_exists(&path)?.map_or_else(|| Ok(Self::default()), |bytes| parse(&path, &bytes))
     }
 
     pub(super) fn save(&self, dir: &Path) -> Result<(), KeysError> {
@@ -148,7 +148,7 @@ impl KeyGeneration {
     }
 
     /// Generates the generation that follows this one, in its storage format.
-    pub(super) fn successor(
+    pub(super) fn generate_successor(
         &self,
         now: Timestamp,
         random: &RandomSource,
@@ -178,7 +178,7 @@ impl KeyGeneration {
             token: SigningKey::new("token", &stored.token_seed, path)?,
             config: match stored.config_seed {
                 Some(seed) => SigningKey::new("config", &seed, path)?,
-                None => signing_key(dir, "config", random)?,
+                None => load_or_create_key(dir, "config", random)?,
             },
             vault_seed: Secret::new(stored.vault_seed),
         })
@@ -202,33 +202,42 @@ impl KeyGeneration {
             let path = entry.map_err(failed)?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.starts_with("token-") && path.extension().is_some_and(|end| end == "json") {
-                all.push(Self::parse((dir, &path), &read(&path)?.unwrap_or_default(), random)?);
+                all.push(Self::parse(
+                    (dir, &path),
+                    &read_if_exists(&path)?.unwrap_or_default(),
+                    random,
+                )?);
             }
         }
-        all.push(Self::first(dir, now, random)?);
+        all.push(Self::load_or_create_first(dir, now, random)?);
         Ok(all)
     }
 
-    fn first(dir: &Path, now: Timestamp, random: &RandomSource) -> Result<Self, KeysError> {
+    fn load_or_create_first(
+        dir: &Path,
+        now: Timestamp,
+        random: &RandomSource,
+    ) -> Result<Self, KeysError> {
         let (key_path, certificate_path) = (dir.join("ca.key"), dir.join("ca.pem"));
-        let (certificate, key) = match (read(&certificate_path)?, read(&key_path)?) {
-            (Some(certificate), Some(key)) => {
-                (text(&certificate_path, certificate)?, text(&key_path, key)?)
-            }
-            (Some(_), None) => return Err(KeysError::Damaged(key_path)),
-            // The certificate is written last: a key without one was never used.
-            (None, _) => {
-                let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
-                write_private(&key_path, key.as_bytes())?;
-                write_private(&certificate_path, certificate.as_bytes())?;
-                (certificate, key)
-            }
-        };
+        let (certificate, key) =
+            match (read_if_exists(&certificate_path)?, read_if_exists(&key_path)?) {
+                (Some(certificate), Some(key)) => {
+                    (decode_utf8(&certificate_path, certificate)?, decode_utf8(&key_path, key)?)
+                }
+                (Some(_), None) => return Err(KeysError::Damaged(key_path)),
+                // The certificate is written last: a key without one was never used.
+                (None, _) => {
+                    let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
+                    write_private(&key_path, key.as_bytes())?;
+                    write_private(&certificate_path, certificate.as_bytes())?;
+                    (certificate, key)
+                }
+            };
         Ok(Self {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
-            vault_seed: Secret::new(seed(dir, "vault", random)?),
-            token: signing_key(dir, "token", random)?,
-            config: signing_key(dir, "config", random)?,
+            vault_seed: Secret::new(load_or_create_seed(dir, "vault", random)?),
+            token: load_or_create_key(dir, "token", random)?,
+            config: load_or_create_key(dir, "config", random)?,
         })
     }
 }
@@ -244,7 +253,7 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeysError> 
         .map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {
+fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -252,7 +261,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {
     }
 }
 
-fn text(path: &Path, bytes: Vec<u8>) -> Result<String, KeysError> {
+fn decode_utf8(path: &Path, bytes: Vec<u8>) -> Result<String, KeysError> {
     String::from_utf8(bytes).map_err(|_| KeysError::Damaged(path.to_owned()))
 }
 
@@ -260,8 +269,8 @@ fn seed_file(dir: &Path, purpose: &str) -> PathBuf {
     dir.join(format!("{purpose}.seed"))
 }
 
-fn known_seed(path: &Path) -> Result<Option<KeySeed>, KeysError> {
-    let Some(text) = read(path)? else { return Ok(None) };
+fn read_seed(path: &Path) -> Result<Option<KeySeed>, KeysError> {
+    let Some(text) = read_if_exists(path)? else { return Ok(None) };
     let mut seed = KeySeed::default();
     hex::decode_to_slice(text.trim_ascii(), &mut seed)
         .map_err(|_| KeysError::Damaged(path.to_owned()))?;
@@ -279,9 +288,13 @@ fn new_seed(random: &RandomSource) -> KeySeed {
 }
 
 /// Reads the seed file for `purpose`, and generates it if it does not exist.
-fn seed(dir: &Path, purpose: &str, random: &RandomSource) -> Result<KeySeed, KeysError> {
+fn load_or_create_seed(
+    dir: &Path,
+    purpose: &str,
+    random: &RandomSource,
+) -> Result<KeySeed, KeysError> {
     let path = seed_file(dir, purpose);
-    if let Some(seed) = known_seed(&path)? {
+    if let Some(seed) = read_seed(&path)? {
         return Ok(seed);
     }
     let seed = new_seed(random);
@@ -290,17 +303,22 @@ fn seed(dir: &Path, purpose: &str, random: &RandomSource) -> Result<KeySeed, Key
 }
 
 /// Loads the signing key for `purpose` from its seed file, and generates it if it does not exist.
-fn signing_key(dir: &Path, purpose: &str, random: &RandomSource) -> Result<SigningKey, KeysError> {
-    SigningKey::new(purpose, &seed(dir, purpose, random)?, &seed_file(dir, purpose))
+fn load_or_create_key(
+    dir: &Path,
+    purpose: &str,
+    random: &RandomSource,
+) -> Result<SigningKey, KeysError> {
+    SigningKey::new(purpose, &load_or_create_seed(dir, purpose, random)?, &seed_file(dir, purpose))
 }
 
 /// Loads the current token-signing key. Fails if no control plane has generated it yet.
-pub(crate) fn known_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
+pub(crate) fn load_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
     let (path, seed) = match KeysInUse::load(dir)?.current {
-        None => (seed_file(dir, "token"), known_seed(&seed_file(dir, "token"))?),
+        None => (seed_file(dir, "token"), read_seed(&seed_file(dir, "token"))?),
         Some(id) => {
             let path = generation_file(dir, &id);
-            let stored = read(&path)?.map(|bytes| parse::<StoredGeneration>(&path, &bytes));
+            let stored =
+                read_if_exists(&path)?.map(|bytes| parse::<StoredGeneration>(&path, &bytes));
             (path, stored.transpose()?.map(|stored| stored.token_seed))
         }
     };

@@ -27,16 +27,16 @@ use crate::pki::value_sealer::ValueSealer;
 pub(crate) struct KeySet {
     in_use: KeysInUse,
     /// Every generation on disk. The last one is from the first start.
-    all: Vec<Arc<KeyGeneration>>,
+    generations: Vec<Arc<KeyGeneration>>,
     /// The generation that signs tokens, and the certificates of edges and lakes.
     pub(crate) current: Arc<KeyGeneration>,
     /// The generation that signs this node's own certificates. It is the staged one as soon as the
     /// node has it, so peers accept the node after the activation even if it missed that event.
-    pub(crate) own: Arc<KeyGeneration>,
+    pub(crate) own_issuer: Arc<KeyGeneration>,
     /// The CA certificates that edges, lakes and clients should trust, in PEM format.
     pub(crate) trusted_pem: String,
     /// Encrypts password verifiers. It decrypts with every generation, because the log keeps them.
-    pub(crate) vault: PasswordSealer,
+    pub(crate) password_sealer: PasswordSealer,
     /// Encrypts the client secrets in the log. It also decrypts with every generation.
     pub(crate) stored_values: ValueSealer,
     /// Encrypts the login state that clients hold. It decrypts only with trusted generations,
@@ -79,16 +79,16 @@ impl KeySet {
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
         Ok(Self {
             current: Arc::clone(current),
-            own: Arc::clone(in_use.staged.as_ref().and_then(find).unwrap_or(current)),
+            own_issuer: Arc::clone(in_use.staged.as_ref().and_then(find).unwrap_or(current)),
             trusted_pem: trusted().map(|keys| keys.ca.pem()).collect(),
-            vault: PasswordSealer::new(&every_seed).map_err(failed)?,
+            password_sealer: PasswordSealer::new(&every_seed).map_err(failed)?,
             stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
             client_values: ValueSealer::new(&vault_seeds(trusted()), random.clone())
                 .map_err(failed)?,
             member_verifier: client_verifier(std::iter::once(current))?,
             fleet_verifier: client_verifier(trusted())?,
             in_use,
-            all,
+            generations: all,
         })
     }
 
@@ -101,32 +101,32 @@ impl KeySet {
     /// down during a rotation can renew its certificate. The log binds an edge's name to its key,
     /// so a forged certificate for that name is useless.
     pub(crate) fn handshake_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, CaError> {
-        client_verifier(std::iter::once(&self.current).chain(&self.all))
+        client_verifier(std::iter::once(&self.current).chain(&self.generations))
     }
 
     /// Returns true if a trusted CA issued `chain`. C6: a control plane node needs the current CA or
     /// a successor, and gets no overlap.
     pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, intermediates)) = chain.split_first() else { return false };
-        let verifier = match CertificateSubject::of(leaf) {
+        let verifier = match CertificateSubject::from_certificate(leaf) {
             Some(CertificateSubject::Node(..)) => &self.fleet_verifier,
             Some(CertificateSubject::ControlPlane(_)) | None => &self.member_verifier,
         };
         // Without a rotation, the handshake has already verified the chain with the only CA.
-        self.all.len() == 1
+        self.generations.len() == 1
             || verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
     }
 
     /// Returns the key with which to verify a configuration that names the key `id`. A retired key is never returned.
     pub(crate) fn config_key(&self, id: &str) -> &SigningKey {
         let mut overlapping =
-            self.all.iter().filter(|keys| self.in_use.overlapping.contains(&keys.token.id));
+            self.generations.iter().filter(|keys| self.in_use.overlapping.contains(&keys.token.id));
         &overlapping.find(|keys| keys.config.id == id).unwrap_or(&self.current).config
     }
 
     /// Returns the token key with this id, of any generation.
     pub(crate) fn token_key(&self, id: &str) -> Option<&SigningKey> {
-        self.all.iter().map(|keys| &keys.token).find(|key| key.id == id)
+        self.generations.iter().map(|keys| &keys.token).find(|key| key.id == id)
     }
 }
 
@@ -134,14 +134,14 @@ impl KeySet {
 pub(crate) struct ControlPlaneKeys {
     set: watch::Sender<Arc<KeySet>>,
     /// Serializes changes, each of which writes files and then replaces `set`.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
     dir: PathBuf,
     random: RandomSource,
 }
 
 impl ControlPlaneKeys {
     /// Loads the keys under `dir`, and generates them if there are none.
-    pub(crate) fn load_or_make(
+    pub(crate) fn load_or_generate(
         dir: &Path,
         now: Timestamp,
         random: &RandomSource,
@@ -149,7 +149,7 @@ impl ControlPlaneKeys {
         let all = KeyGeneration::load_all(dir, now, random)?.into_iter().map(Arc::new).collect();
         Ok(Self {
             set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all, random)?)),
-            changing: Mutex::default(),
+            change_lock: Mutex::default(),
             dir: dir.to_owned(),
             random: random.clone(),
         })
@@ -166,7 +166,7 @@ impl ControlPlaneKeys {
     }
 
     /// Completes when a rotation has ended the trust in the certificate `chain`.
-    pub(crate) fn distrusted(
+    pub(crate) fn wait_until_distrusted(
         &self,
         chain: Vec<CertificateDer<'static>>,
     ) -> impl Future<Output = ()> + use<> {
@@ -175,25 +175,25 @@ impl ControlPlaneKeys {
     }
 
     /// Returns true if the log in `state` has the token key of any generation on disk.
-    pub(crate) fn belong_to(&self, state: &ControlState) -> bool {
-        self.get().all.iter().any(|keys| state.token_keys.contains(&keys.token.token_key()))
+    pub(crate) fn matches_log(&self, state: &ControlState) -> bool {
+        self.get().generations.iter().any(|keys| state.token_keys.contains(&keys.token.token_key()))
     }
 
     /// Returns `prefix-` followed by 256 unguessable bits. A retried request gets the same secret
     /// on every node, so that it matches what the first attempt wrote to the log.
-    pub(crate) fn secret(&self, prefix: &str, ids: &IdGenerator) -> String {
+    pub(crate) fn derive_secret(&self, prefix: &str, ids: &IdGenerator) -> String {
         let of_request = |request: &RequestId| {
             // Ed25519 signatures are deterministic and require the private key.
             let message = [prefix.as_bytes(), b" ", request.secret_seed()].concat();
             let signature = self.get().current.token.pair.sign(&message);
             format!("{prefix}-{}", hex::encode(Sha256::digest(signature.as_ref())))
         };
-        REQUEST.try_with(of_request).unwrap_or_else(|_| ids.secret(prefix))
+        REQUEST.try_with(of_request).unwrap_or_else(|_| ids.new_secret(prefix))
     }
 
     /// Generates the keys of the next rotation, in their storage format.
     pub(crate) fn generate(&self, now: Timestamp) -> Result<Secret<Vec<u8>>, KeysError> {
-        Ok(self.get().current.successor(now, &self.random)?)
+        Ok(self.get().current.generate_successor(now, &self.random)?)
     }
 
     /// Parses the output of [`Self::generate`].
@@ -203,17 +203,20 @@ impl ControlPlaneKeys {
 
     /// Durably stores the output of [`Self::generate`] as the staged generation.
     pub(crate) fn stage(&self, stored: &[u8]) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _changing = self.change_lock.lock();
         let (keys, before) = (Arc::new(self.parse(stored)?), self.get());
         write_private(&generation_file(&self.dir, &keys.token.id), stored)?;
         let in_use = KeysInUse { staged: Some(keys.token.id.clone()), ..before.in_use.clone() };
-        self.replace(in_use, std::iter::once(keys).chain(before.all.iter().cloned()).collect())
+        self.replace_key_set(
+            in_use,
+            std::iter::once(keys).chain(before.generations.iter().cloned()).collect(),
+        )
     }
 
     /// Applies the activations and retirements in `state`. It ignores a state that is older than
     /// the keys on disk, as that of a new node is.
-    pub(crate) fn follow(&self, state: &ControlState) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+    pub(crate) fn apply_rotations(&self, state: &ControlState) -> Result<(), KeysError> {
+        let _changing = self.change_lock.lock();
         let (log, before) = (&state.log.keys, self.get());
         if log.version <= before.version() {
             return Ok(());
@@ -227,10 +230,14 @@ impl ControlPlaneKeys {
             overlapping: overlapping.collect(),
             staged,
         };
-        self.replace(in_use, before.all.clone())
+        self.replace_key_set(in_use, before.generations.clone())
     }
 
-    fn replace(&self, in_use: KeysInUse, all: Vec<Arc<KeyGeneration>>) -> Result<(), KeysError> {
+    fn replace_key_set(
+        &self,
+        in_use: KeysInUse,
+        all: Vec<Arc<KeyGeneration>>,
+    ) -> Result<(), KeysError> {
         let set = KeySet::new(in_use, all, &self.random)?;
         set.in_use.save(&self.dir)?;
         self.set.send_replace(Arc::new(set));

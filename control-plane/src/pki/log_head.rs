@@ -13,7 +13,7 @@ use crate::pki::key_files::SigningKey;
 /// The domain separation prefix. The same key signs configurations, which use a different prefix.
 const PURPOSE: &[u8] = b"writ event log head\0";
 
-fn signed(event: EventSeq, hash: EventHash) -> Vec<u8> {
+fn signing_input(event: EventSeq, hash: EventHash) -> Vec<u8> {
     [PURPOSE, &event.0.to_be_bytes(), &hash.0].concat()
 }
 
@@ -28,14 +28,14 @@ pub(crate) fn sign(
         source: source.to_owned(),
         event: event.0,
         hash: hash.0.to_vec(),
-        signature: key.pair.sign(&signed(event, hash)).as_ref().to_vec(),
+        signature: key.pair.sign(&signing_input(event, hash)).as_ref().to_vec(),
     }
 }
 
 /// Returns the event number and hash in `head` if `key` signed it.
-pub(crate) fn proven(head: &v1::LogHead, key: &SigningKey) -> Option<(EventSeq, EventHash)> {
+pub(crate) fn verify(head: &v1::LogHead, key: &SigningKey) -> Option<(EventSeq, EventHash)> {
     let (event, hash) = (EventSeq(head.event), EventHash(head.hash.as_slice().try_into().ok()?));
-    let key = UnparsedPublicKey::new(&ED25519, key.public());
-    key.verify(&signed(event, hash), &head.signature).ok()?;
+    let key = UnparsedPublicKey::new(&ED25519, key.public_key());
+    key.verify(&signing_input(event, hash), &head.signature).ok()?;
     Some((event, hash))
 }

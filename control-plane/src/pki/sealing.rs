@@ -20,7 +20,7 @@ pub(crate) struct PasswordSealer {
     mock_salts: Secret<[u8; KEY_BYTES]>,
 }
 
-fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
+fn derive_key(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose);
     let mut key = [0; KEY_BYTES];
     key.copy_from_slice(tag.as_ref());
@@ -33,7 +33,7 @@ pub(super) struct SealingKeys(Vec<LessSafeKey>);
 impl SealingKeys {
     /// Derives one key from each seed.
     pub(super) fn new(seeds: &[&[u8]], purpose: &[u8]) -> Result<Self, Unspecified> {
-        let key = |seed: &&[u8]| UnboundKey::new(&AES_256_GCM, &derived(seed, purpose));
+        let key = |seed: &&[u8]| UnboundKey::new(&AES_256_GCM, &derive_key(seed, purpose));
         let keys = seeds.iter().map(|seed| key(seed).map(LessSafeKey::new));
         keys.collect::<Result<_, _>>().map(Self)
     }
@@ -65,14 +65,14 @@ impl SealingKeys {
 
 /// Returns the associated data that binds a ciphertext to one principal and salt, so that it does
 /// not decrypt for any other.
-fn belonging(principal: &PrincipalId, salt: Salt) -> Vec<u8> {
+fn associated_data(principal: &PrincipalId, salt: Salt) -> Vec<u8> {
     [principal.to_string().as_bytes(), &[0], &salt.0].concat()
 }
 
 impl PasswordSealer {
     /// The first of `seeds` encrypts, and all of them decrypt. The last one must never change.
     pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
-        let mock_salts = Secret::new(derived(seeds.last().ok_or(Unspecified)?, MOCK_SALTS));
+        let mock_salts = Secret::new(derive_key(seeds.last().ok_or(Unspecified)?, MOCK_SALTS));
         Ok(Self { keys: SealingKeys::new(seeds, SEALING)?, mock_salts })
     }
 
@@ -91,7 +91,7 @@ impl PasswordSealer {
     ) -> Result<SealedKeys, Unspecified> {
         let PasswordKeys { stored_key, server_key } = keys;
         let sealed = [&stored_key.expose()[..], server_key.expose()].concat();
-        let aad = belonging(principal, salt);
+        let aad = associated_data(principal, salt);
         self.keys.seal(&aad, sealed, random).map(SealedKeys)
     }
 
@@ -101,7 +101,7 @@ impl PasswordSealer {
         salt: Salt,
         sealed: &SealedKeys,
     ) -> Option<PasswordKeys> {
-        let opened = self.keys.open(&belonging(principal, salt), &sealed.0)?;
+        let opened = self.keys.open(&associated_data(principal, salt), &sealed.0)?;
         let (stored_key, rest) = opened.split_first_chunk::<KEY_BYTES>()?;
         let server_key: &[u8; KEY_BYTES] = rest.try_into().ok()?;
         Some(PasswordKeys {
@@ -112,7 +112,7 @@ impl PasswordSealer {
 
     /// Decrypts a service's password verifiers for the edges of `environment`. A verifier that
     /// fails to decrypt is omitted, so its password cannot be used.
-    pub(crate) fn passwords(
+    pub(crate) fn decrypt_verifiers(
         &self,
         principal: &PrincipalId,
         all: &ServicePasswords,
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_opens_where_it_belongs_and_nowhere_else() {
+    fn sealed_password_decrypts_only_with_the_same_key_principal_and_salt() {
         let random: RandomSource = Arc::new(|bytes: &mut [u8]| bytes.fill(7));
         let vault = PasswordSealer::new(&[&[1; 32]]).expect("a vault");
         let keys = PasswordKeys {
@@ -159,7 +159,7 @@ mod tests {
             let password = ServicePassword { number: 1, set_at, keys, environments: None };
             let all = ServicePasswords { salt, last: 1, list: vec![password] };
             let prod = "prod".parse().expect("an id");
-            vault.passwords(&principal.parse().expect("an id"), &all, &prod).keys
+            vault.decrypt_verifiers(&principal.parse().expect("an id"), &all, &prod).keys
         };
         assert_eq!(passwords(&vault, "service:batch", salt, &sealed), [keys]);
         let mut altered = sealed.clone();

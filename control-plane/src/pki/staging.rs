@@ -25,7 +25,7 @@ pub(crate) enum StagingError {
 }
 
 /// Stores keys from the leader, once this node's log announces them as staged.
-pub(crate) async fn install(
+pub(crate) async fn install_staged_keys(
     keys: &ControlPlaneKeys,
     mut state: watch::Receiver<Arc<ControlState>>,
     stored: &[u8],
@@ -35,6 +35,6 @@ pub(crate) async fn install(
     let announced = state.wait_for(|state| state.log.keys.staged == expected);
     let announced = tokio::time::timeout(ANNOUNCED_WITHIN, announced).await;
     let announced = announced.ok().and_then(Result::ok).map(|state| Arc::clone(&state));
-    keys.follow(announced.as_deref().ok_or(StagingError::NotAnnounced)?)?;
+    keys.apply_rotations(announced.as_deref().ok_or(StagingError::NotAnnounced)?)?;
     Ok(keys.stage(stored)?)
 }

@@ -18,10 +18,10 @@ pub(crate) fn sign(
     audience: Audience,
     (now, expires_at): (Timestamp, Timestamp),
 ) -> Result<String, TokenError> {
-    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
-    signed(&keys.get().current.token, &claims)
+    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.new_id("tok", now));
+    sign_claims(&keys.get().current.token, &claims)
 }
 
-pub(crate) fn signed(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {
+pub(crate) fn sign_claims(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {
     token::issue(claims, &key.id, key.pkcs8.expose())
 }

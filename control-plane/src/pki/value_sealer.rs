@@ -37,7 +37,7 @@ impl ValueSealer {
 
     /// Like [`Self::seal`], but returns one of `known` if it holds the same value.
     /// Repeating a setting then changes nothing.
-    pub(crate) fn reseal<'a>(
+    pub(crate) fn seal_or_reuse<'a>(
         &self,
         purpose: &str,
         value: &impl Serialize,
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_opens_only_for_its_purpose_and_key() {
+    fn sealed_value_decrypts_only_with_the_same_purpose_and_key() {
         let sealer = |seed: u8| {
             ValueSealer::new(&[&[seed; 32]], Arc::new(|bytes: &mut [u8]| bytes.fill(7)))
                 .expect("key")

@@ -63,11 +63,11 @@ pub(super) struct ConfigSetDelta {
     changed: Vec<(Arc<str>, Option<Bytes>)>,
     /// The principals whose sessions must end, because they were disabled or their tokens were
     /// revoked.
-    ended: Vec<PrincipalId>,
+    revoked_principals: Vec<PrincipalId>,
 }
 
 impl ConfigSetDelta {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let of = |(key, bytes): &(Arc<str>, Option<Bytes>)| {
             key.len() + bytes.as_ref().map_or(0, Bytes::len)
         };
@@ -85,36 +85,44 @@ struct SignedMessageCache {
 
 /// The configuration of one environment at one epoch.
 pub(crate) struct ConfigSet {
-    mark: ConfigSetVersion,
+    version: ConfigSetVersion,
     /// The state that the set was built from. Resources that are unchanged in the next state are
     /// not encoded again.
     state: Arc<ControlState>,
     environment: Option<EnvironmentName>,
     resources: BTreeMap<Arc<str>, EncodedResource>,
     /// The deltas that lead to this set, newest last.
-    steps: Vec<Arc<ConfigSetDelta>>,
-    issued: tokio::sync::Mutex<Option<SignedMessageCache>>,
+    deltas: Vec<Arc<ConfigSetDelta>>,
+    message_cache: tokio::sync::Mutex<Option<SignedMessageCache>>,
 }
 
 impl ConfigSet {
     /// Builds the set of `environment` (`None` for lakes) from `state`, with the delta from the set
     /// `before`.
-    pub(crate) fn make(
+    pub(crate) fn build(
         keys: &ControlPlaneKeys,
         environment: Option<&EnvironmentName>,
         state: Arc<ControlState>,
         before: Option<&Self>,
     ) -> Self {
-        let resources = resources(keys, environment, &state, before);
+        let resources = encode_resources(keys, environment, &state, before);
         let summaries = resources.iter().map(|(key, resource)| (&**key, resource.digest));
         let mark = ConfigSetVersion { epoch: state.epoch, root: summary(summaries) };
-        let steps = before.map(|before| before.and(&state, &resources)).unwrap_or_default();
+        let steps =
+            before.map(|before| before.next_delta_history(&state, &resources)).unwrap_or_default();
         let environment = environment.cloned();
-        Self { mark, state, environment, resources, steps, issued: tokio::sync::Mutex::default() }
+        Self {
+            version: mark,
+            state,
+            environment,
+            resources,
+            deltas: steps,
+            message_cache: tokio::sync::Mutex::default(),
+        }
     }
 
-    pub(crate) fn mark(&self) -> ConfigSetVersion {
-        self.mark
+    pub(crate) fn version(&self) -> ConfigSetVersion {
+        self.version
     }
 
     /// Returns the state that the set was built from.
@@ -123,7 +131,7 @@ impl ConfigSet {
     }
 
     /// Returns the delta history of the next set, which is built from `state` and has `resources`.
-    fn and(
+    fn next_delta_history(
         &self,
         state: &ControlState,
         resources: &BTreeMap<Arc<str>, EncodedResource>,
@@ -134,14 +142,14 @@ impl ConfigSet {
         let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
         let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
         let ended = state.ended_since(&self.state).cloned().collect();
-        let step = ConfigSetDelta { from: self.mark, changed, ended };
+        let step = ConfigSetDelta { from: self.version, changed, revoked_principals: ended };
         let mut steps: Vec<Arc<ConfigSetDelta>> =
-            self.steps.iter().cloned().chain([Arc::new(step)]).collect();
-        let mut bytes: usize = steps.iter().map(|step| step.bytes()).sum();
+            self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
+        let mut bytes: usize = steps.iter().map(|step| step.size_bytes()).sum();
         let too_many = steps.len().saturating_sub(STEPS_MAX);
         let mut first = 0;
         while first + 1 < steps.len() && (first < too_many || bytes > STEPS_BYTES_MAX) {
-            bytes -= steps.get(first).map_or(0, |step| step.bytes());
+            bytes -= steps.get(first).map_or(0, |step| step.size_bytes());
             first += 1;
         }
         steps.drain(..first);
@@ -150,30 +158,33 @@ impl ConfigSet {
 
     /// Returns the deltas from version `held` to this set, or `None` if `held` is not in the
     /// history.
-    pub(super) fn since(&self, held: &ConfigSetVersion) -> Option<&[Arc<ConfigSetDelta>]> {
-        let first = self.steps.iter().position(|step| step.from == *held);
+    pub(super) fn deltas_since(&self, held: &ConfigSetVersion) -> Option<&[Arc<ConfigSetDelta>]> {
+        let first = self.deltas.iter().position(|step| step.from == *held);
         match first {
-            Some(first) => self.steps.get(first..),
-            None => (*held == self.mark).then(Default::default),
+            Some(first) => self.deltas.get(first..),
+            None => (*held == self.version).then(Default::default),
         }
     }
 
     /// Returns the principals whose sessions have ended since version `held`.
-    pub(crate) fn ended(&self, held: &ConfigSetVersion) -> BTreeSet<&PrincipalId> {
-        let steps = self.since(held).unwrap_or_default();
-        steps.iter().flat_map(|step| &step.ended).collect()
+    pub(crate) fn principals_revoked_since(
+        &self,
+        held: &ConfigSetVersion,
+    ) -> BTreeSet<&PrincipalId> {
+        let steps = self.deltas_since(held).unwrap_or_default();
+        steps.iter().flat_map(|step| &step.revoked_principals).collect()
     }
 
     /// Returns the messages that update a node of this environment from version `held` to this set.
     /// They are encoded once for all nodes that hold the same version.
-    pub(crate) async fn messages(
+    pub(crate) async fn update_messages(
         self: &Arc<Self>,
         held: Option<ConfigSetVersion>,
         keys: &Arc<ControlPlaneKeys>,
         now: Timestamp,
     ) -> Option<EncodedFrames> {
-        let from = held.filter(|held| self.since(held).is_some());
-        let mut issued = self.issued.lock().await;
+        let from = held.filter(|held| self.deltas_since(held).is_some());
+        let mut issued = self.message_cache.lock().await;
         let signer = &keys.get().current.config;
         let young = issued.take().filter(|known| {
             known.signed.key_id == signer.id && now.since(known.at) <= SIGNATURE_AGE_MAX
@@ -193,7 +204,7 @@ impl ConfigSet {
 
     fn sign(&self, signer: &SigningKey, now: Timestamp) -> v1::SignedEpoch {
         let environment = self.environment.as_ref().map(ToString::to_string).unwrap_or_default();
-        let ConfigSetVersion { epoch, root } = self.mark;
+        let ConfigSetVersion { epoch, root } = self.version;
         let statement = v1::EpochStatement {
             environment,
             epoch: epoch.0,
@@ -219,7 +230,7 @@ impl ConfigSet {
                 ToEdge::Snapshot(v1::Snapshot { signed, resources })
             }
             Some(from) => {
-                let steps = self.since(&from).unwrap_or_default();
+                let steps = self.deltas_since(&from).unwrap_or_default();
                 // The latest change of each key wins.
                 let changed: BTreeMap<_, _> = steps
                     .iter()
@@ -236,7 +247,7 @@ impl ConfigSet {
                 ToEdge::Delta(delta)
             }
         };
-        frames::of(message).into()
+        frames::encode(message).into()
     }
 }
 
@@ -255,7 +266,7 @@ impl ResourceEncoder<'_> {
 
     /// Adds a resource, reusing its encoding if it is unchanged. `then` finds the value in the
     /// previous state. States share unchanged values, so comparing pointers is enough.
-    fn put_shared<T>(
+    fn put_or_reuse<T>(
         &mut self,
         key: String,
         now: &T,
@@ -274,7 +285,7 @@ impl ResourceEncoder<'_> {
     }
 }
 
-fn resources(
+fn encode_resources(
     keys: &ControlPlaneKeys,
     environment: Option<&EnvironmentName>,
     state: &ControlState,
@@ -283,7 +294,7 @@ fn resources(
     let mut all = ResourceEncoder { before, resources: BTreeMap::new() };
     for (id, principal) in state.principals.iter() {
         let key = format!("principal/{id}");
-        all.put_shared(
+        all.put_or_reuse(
             key,
             principal,
             |state| state.principals.get(id),
@@ -294,7 +305,7 @@ fn resources(
     if let Some(environment) = environment {
         for (database_key, name, columns) in state.classifications_of(environment) {
             let key = format!("classification/{name}");
-            all.put_shared(
+            all.put_or_reuse(
                 key,
                 columns,
                 |state| state.classifications.get(database_key),
@@ -305,19 +316,20 @@ fn resources(
                 },
             );
         }
-        let vault = &keys.get().vault;
+        let vault = &keys.get().password_sealer;
         let here = |known: &ServicePasswords| known.list.iter().any(|p| p.is_for(environment));
         let with = state.passwords.iter().filter(|(_, known)| here(known));
-        config.passwords =
-            with.map(|(id, known)| (id.clone(), vault.passwords(id, known, environment))).collect();
+        config.passwords = with
+            .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))
+            .collect();
         config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salts());
     }
-    put_small(&mut all, &config);
+    put_base_resources(&mut all, &config);
     all.resources
 }
 
 /// Adds all resources except the numerous ones: principals and classifications.
-fn put_small(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
+fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
     for name in &config.groups {
         let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
         all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));

@@ -22,7 +22,7 @@ use writ_proto::{chunking, v1};
 pub(crate) const MESSAGE_HEADER_BYTES: usize = 5;
 
 /// Encodes a message as gRPC frames. A large message is split into several.
-pub(crate) fn of(message: ToEdge) -> Vec<Bytes> {
+pub(crate) fn encode(message: ToEdge) -> Vec<Bytes> {
     let frame = |part: v1::ControlToEdge| {
         let length = part.encoded_len();
         let mut frame = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
@@ -36,7 +36,9 @@ pub(crate) fn of(message: ToEdge) -> Vec<Bytes> {
 }
 
 /// Returns a response that streams `frames` until an error or the end of the channel.
-pub(crate) fn response(frames: mpsc::Receiver<Result<Bytes, Status>>) -> http::Response<Body> {
+pub(crate) fn streaming_response(
+    frames: mpsc::Receiver<Result<Bytes, Status>>,
+) -> http::Response<Body> {
     let frames = stream::unfold(Some(frames), |frames| async move {
         let mut frames = frames?;
         let status = match frames.recv().await {

@@ -44,14 +44,14 @@ pub(crate) struct ConfigFeed {
     /// True if the nodes listed in the set differ from the current ones.
     outdated: bool,
     /// True if the feed has been without subscribers since the set was built.
-    unheard: bool,
+    is_idle: bool,
 }
 
 /// The name, key digest and drain order of a node. Subscribers must be woken when these change.
 type PublishedNodeFields<'a> =
     (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
 
-fn known<'a>(
+fn published_nodes<'a>(
     nodes: &'a PersistentMap<EdgeId, FleetNode>,
     environment: Option<&EnvironmentName>,
 ) -> impl Iterator<Item = PublishedNodeFields<'a>> {
@@ -65,10 +65,11 @@ fn known<'a>(
 impl ConfigFeed {
     /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
     /// be notified. A vote or another node's certificate renewal does not notify them.
-    fn look(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
+    fn refresh(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
         let mut is_news = false;
         if !self.nodes.is_same(&state.nodes) {
-            is_news |= !known(&self.nodes, environment).eq(known(&state.nodes, environment));
+            is_news |= !published_nodes(&self.nodes, environment)
+                .eq(published_nodes(&state.nodes, environment));
             let told = ControlState::peers(&self.nodes, environment);
             self.outdated |= !told.eq(ControlState::peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
@@ -80,7 +81,7 @@ impl ConfigFeed {
         }
         if !self.approvals.is_same(&state.approvals) {
             if let Some(environment) = environment {
-                let changes = convert_approvals::wire_approved(state, environment);
+                let changes = convert_approvals::wire_approved_changes(state, environment);
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);
                     is_news = true;
@@ -91,16 +92,16 @@ impl ConfigFeed {
         is_news
     }
 
-    fn put(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
+    fn replace_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
         let named = ControlState::peers(&set.state().nodes, environment);
         self.outdated = !named.eq(ControlState::peers(&self.nodes, environment))
             || ControlState::told_departures(&set.state().departures)
                 != ControlState::told_departures(&self.departures);
-        (self.set, self.unheard) = (Some(set), false);
+        (self.set, self.is_idle) = (Some(set), false);
     }
 
     fn is_outdated(&self, state: &ControlState) -> bool {
-        self.outdated || self.set.as_ref().is_none_or(|set| set.mark().epoch != state.epoch)
+        self.outdated || self.set.as_ref().is_none_or(|set| set.version().epoch != state.epoch)
     }
 }
 
@@ -109,20 +110,23 @@ pub(crate) struct ConfigPublisher {
     keys: Arc<ControlPlaneKeys>,
     feeds: Mutex<HashMap<Option<EnvironmentName>, watch::Sender<ConfigFeed>>>,
     /// Signalled when a node subscribes.
-    joined: Notify,
+    subscribed: Notify,
 }
 
 impl ConfigPublisher {
     pub(crate) fn new(keys: Arc<ControlPlaneKeys>) -> Self {
-        Self { keys, feeds: Mutex::default(), joined: Notify::new() }
+        Self { keys, feeds: Mutex::default(), subscribed: Notify::new() }
     }
 
     /// Verifies a node's claim to hold a configuration set. Only a signature by this control plane
     /// is accepted.
-    pub(crate) fn proven(&self, held: &v1::SignedEpoch) -> Result<VerifiedEpoch, StoreError> {
+    pub(crate) fn verify_held_epoch(
+        &self,
+        held: &v1::SignedEpoch,
+    ) -> Result<VerifiedEpoch, StoreError> {
         let keys = self.keys.get();
         let signer = keys.config_key(&held.key_id);
-        proven(held, &signer.id, &signer.public())
+        proven(held, &signer.id, &signer.public_key())
     }
 
     /// Subscribes to the feed of `environment`, or to the feed for lakes if it is `None`.
@@ -135,23 +139,23 @@ impl ConfigPublisher {
             .entry(environment.cloned())
             .or_insert_with(|| watch::Sender::new(ConfigFeed::default()));
         if feed.receiver_count() == 0 {
-            feed.send_modify(|feed| feed.unheard = true);
+            feed.send_modify(|feed| feed.is_idle = true);
         }
         let feed = feed.subscribe();
-        self.joined.notify_one();
+        self.subscribed.notify_one();
         feed
     }
 
     /// Publishes the cheap updates immediately, and returns the environment with the oldest
     /// outdated set.
-    fn look(&self, state: &ControlState) -> Option<Option<EnvironmentName>> {
+    fn refresh_feeds(&self, state: &ControlState) -> Option<Option<EnvironmentName>> {
         let feeds = self.feeds.lock();
         // Skip feeds without subscribers. They are brought up to date when a node subscribes.
         let heard = feeds.iter().filter(|(_, feed)| feed.receiver_count() > 0);
         let outdated = heard.filter_map(|(environment, feed)| {
-            feed.send_if_modified(|feed| feed.look(state, environment.as_ref()));
+            feed.send_if_modified(|feed| feed.refresh(state, environment.as_ref()));
             let feed = feed.borrow();
-            let epoch = feed.set.as_ref().map(|set| set.mark().epoch);
+            let epoch = feed.set.as_ref().map(|set| set.version().epoch);
             feed.is_outdated(state).then_some((epoch, environment))
         });
         // This consumes the whole iterator, so every feed is updated.
@@ -169,13 +173,13 @@ impl ConfigPublisher {
                 recent.pop_front();
             }
             recent.push_back(Arc::clone(&now));
-            let outdated = self.look(&now);
+            let outdated = self.refresh_feeds(&now);
             // Build one set at a time. Later changes go into the next set, and a node's removal is
             // published without waiting for a build.
             if making.is_none()
                 && let Some(environment) = outdated
             {
-                making = Some(Box::pin(self.make(environment, recent.clone())));
+                making = Some(Box::pin(self.build_and_publish(environment, recent.clone())));
             }
             let made = async {
                 match making.as_mut() {
@@ -186,28 +190,28 @@ impl ConfigPublisher {
             tokio::select! {
                 () = made => making = None,
                 changed = state.changed() => if changed.is_err() { return },
-                () = self.joined.notified() => {}
+                () = self.subscribed.notified() => {}
             }
         }
     }
 
     /// Builds and publishes the set for the last of the `recent` states.
-    async fn make(
+    async fn build_and_publish(
         &self,
         environment: Option<EnvironmentName>,
         mut recent: VecDeque<Arc<ControlState>>,
     ) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
-        let ConfigFeed { set: before, unheard, .. } = feed.unwrap_or_default();
+        let ConfigFeed { set: before, is_idle: unheard, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
-        let made = before.as_ref().map(|set| set.mark().epoch);
+        let made = before.as_ref().map(|set| set.version().epoch);
         recent.retain(|missed| unheard && Some(missed.epoch) > made);
-        let is_sync = before.as_ref().is_some_and(|set| is_provisioned_since(set.state(), &state));
+        let is_sync = before.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let make = move || {
             let next = |before: Option<Arc<ConfigSet>>, state| {
-                Arc::new(ConfigSet::make(&keys, of.as_ref(), state, before.as_deref()))
+                Arc::new(ConfigSet::build(&keys, of.as_ref(), state, before.as_deref()))
             };
             next(
                 recent.into_iter().fold(before, |before, missed| Some(next(before, missed))),
@@ -222,7 +226,7 @@ impl ConfigPublisher {
             }
         };
         if let Some(feed) = self.feeds.lock().get(&environment) {
-            feed.send_modify(|feed| feed.put(set, environment.as_ref()));
+            feed.send_modify(|feed| feed.replace_set(set, environment.as_ref()));
         }
         if is_sync {
             // The feeds take turns, so they share the pause.
@@ -233,7 +237,7 @@ impl ConfigPublisher {
 }
 
 /// Returns true if an identity provider has changed its SCIM directory since `before`.
-fn is_provisioned_since(before: &ControlState, now: &ControlState) -> bool {
+fn has_scim_changes(before: &ControlState, now: &ControlState) -> bool {
     now.credentials.federation.providers.iter().any(|(name, provider)| {
         let then = before.credentials.federation.providers.get(name);
         then.is_some_and(|then| !then.directory.is_same(&provider.directory))

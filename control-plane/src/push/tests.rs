@@ -43,8 +43,8 @@ impl World {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let random = ControlPlanePorts::standard().random;
-        let keys =
-            ControlPlaneKeys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
+        let keys = ControlPlaneKeys::load_or_generate(&dir.path().join("keys"), NOW, &random)
+            .expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
         let token_key = world.keys.get().current.token.token_key();
@@ -56,7 +56,9 @@ impl World {
             protected: Some(true),
             logins: writ_model::login::LoginOptions::default(),
         };
-        world.admin(Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }));
+        world.run_as_admin(Command::Databases(databases::DatabaseCommand::SetEnvironment {
+            environment,
+        }));
         world.enroll("edge-1");
         world
     }
@@ -69,18 +71,18 @@ impl World {
         }
     }
 
-    fn admin(&mut self, command: Command) {
+    fn run_as_admin(&mut self, command: Command) {
         self.run(ActorName::Principal("user:admin".parse().expect("id")), command);
     }
 
     fn add(&mut self, id: &str) {
-        self.admin(Command::Identity(identity::IdentityCommand::AddPrincipal {
+        self.run_as_admin(Command::Identity(identity::IdentityCommand::AddPrincipal {
             principal: person(id),
         }));
     }
 
     fn disable(&mut self, id: &str) {
-        self.admin(Command::Identity(identity::IdentityCommand::DisablePrincipal {
+        self.run_as_admin(Command::Identity(identity::IdentityCommand::DisablePrincipal {
             id: id.parse().expect("id"),
         }));
     }
@@ -89,7 +91,7 @@ impl World {
         let (hash, environment) = (EventHash::of(name.as_bytes()), Some(prod()));
         let expires_at = NOW.plus(DurationMs(1_000));
         let kind = NodeKind::Edge;
-        self.admin(Command::Fleet(fleet::FleetCommand::IssueJoinToken {
+        self.run_as_admin(Command::Fleet(fleet::FleetCommand::IssueJoinToken {
             hash,
             kind,
             environment: environment.clone(),
@@ -109,20 +111,20 @@ impl World {
         self.run(ActorName::Node(name), command);
     }
 
-    fn set(&self, before: Option<&Arc<ConfigSet>>) -> Arc<ConfigSet> {
+    fn build_set(&self, before: Option<&Arc<ConfigSet>>) -> Arc<ConfigSet> {
         let state = Arc::new(self.state.clone());
-        Arc::new(ConfigSet::make(&self.keys, Some(&prod()), state, before.map(|set| &**set)))
+        Arc::new(ConfigSet::build(&self.keys, Some(&prod()), state, before.map(|set| &**set)))
     }
 
     fn store(&self) -> ConfigStore {
         let signer = &self.keys.get().current.config;
-        ConfigStore::new(Some(&prod()), &signer.id, &signer.public())
+        ConfigStore::new(Some(&prod()), &signer.id, &signer.public_key())
     }
 }
 
 /// Applies `frames` as a node would. Returns the configuration, and true if it came as a full
 /// snapshot.
-fn take(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) {
+fn apply_frames(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) {
     let mut joined = ChunkAssembler::default();
     for frame in frames {
         let message: v1::ControlToEdge =
@@ -144,47 +146,55 @@ fn take(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) 
 }
 
 #[tokio::test]
-async fn whatever_a_node_held_it_gets_to_the_newest() {
+async fn node_reaches_the_newest_config_by_delta_or_snapshot_from_any_version() {
     let mut world = World::new();
-    let mut sets = vec![world.set(None)];
+    let mut sets = vec![world.build_set(None)];
     for n in 0..8 {
         match n {
             3 => world.disable("user:p1"),
-            5 => world.admin(Command::Identity(identity::IdentityCommand::EnablePrincipal {
-                id: "user:p1".parse().expect("id"),
-            })),
+            5 => {
+                world.run_as_admin(Command::Identity(identity::IdentityCommand::EnablePrincipal {
+                    id: "user:p1".parse().expect("id"),
+                }))
+            }
             _ => world.add(&format!("user:p{n}")),
         }
-        sets.push(world.set(sets.last()));
+        sets.push(world.build_set(sets.last()));
     }
     let newest = sets.last().expect("made");
-    assert_eq!(newest.mark(), world.set(None).mark(), "whatever was there before it");
+    assert_eq!(newest.version(), world.build_set(None).version(), "whatever was there before it");
     for set in &sets {
         let mut store = world.store();
-        let first = set.messages(None, &world.keys, NOW).await.expect("encoded");
-        let (_, was_all) = take(&mut store, &first);
+        let first = set.update_messages(None, &world.keys, NOW).await.expect("encoded");
+        let (_, was_all) = apply_frames(&mut store, &first);
         assert!(was_all);
-        let held = set.mark();
-        let messages = newest.messages(Some(held), &world.keys, NOW).await.expect("encoded");
-        let again = newest.messages(Some(held), &world.keys, NOW).await.expect("encoded");
+        let held = set.version();
+        let messages = newest.update_messages(Some(held), &world.keys, NOW).await.expect("encoded");
+        let again = newest.update_messages(Some(held), &world.keys, NOW).await.expect("encoded");
         assert!(Arc::ptr_eq(&messages, &again), "encoded once for all that hold it");
-        let (config, was_all) = take(&mut store, &messages);
+        let (config, was_all) = apply_frames(&mut store, &messages);
         assert_eq!((config, was_all), (world.state.edge_config(Some(&prod())), false));
-        let is_over = held.epoch < sets[4].mark().epoch;
-        assert_eq!(newest.ended(&held).len(), usize::from(is_over), "{held:?}");
+        let is_over = held.epoch < sets[4].version().epoch;
+        assert_eq!(newest.principals_revoked_since(&held).len(), usize::from(is_over), "{held:?}");
     }
-    let unknown = ConfigSetVersion { root: [0; 32], ..sets[0].mark() };
-    let messages = newest.messages(Some(unknown), &world.keys, NOW).await.expect("encoded");
-    assert!(take(&mut world.store(), &messages).1, "control: who holds something else gets all");
+    let unknown = ConfigSetVersion { root: [0; 32], ..sets[0].version() };
+    let messages = newest.update_messages(Some(unknown), &world.keys, NOW).await.expect("encoded");
+    assert!(
+        apply_frames(&mut world.store(), &messages).1,
+        "control: who holds something else gets all"
+    );
 }
 
 #[tokio::test]
-async fn a_signature_is_young_when_a_node_comes() {
+async fn config_signature_is_cached_briefly_and_then_renewed() {
     let world = World::new();
-    let set = world.set(None);
+    let set = world.build_set(None);
     let issued = async |at: Timestamp| {
         let mut store = world.store();
-        take(&mut store, &set.messages(None, &world.keys, at).await.expect("encoded"));
+        apply_frames(
+            &mut store,
+            &set.update_messages(None, &world.keys, at).await.expect("encoded"),
+        );
         store.signed().expect("held").clone()
     };
     let first = issued(NOW).await;
@@ -193,25 +203,25 @@ async fn a_signature_is_young_when_a_node_comes() {
 }
 
 #[test]
-fn nodes_hear_of_what_concerns_them_alone() {
+fn feed_notifies_nodes_only_of_changes_that_affect_them() {
     let mut world = World::new();
     world.enroll("edge-2");
     let prod = prod();
     let mut feed = ConfigFeed::default();
-    assert!(feed.look(&world.state, Some(&prod)));
-    feed.put(world.set(None), Some(&prod));
-    assert!(!feed.look(&world.state, Some(&prod)) && !feed.is_outdated(&world.state));
+    assert!(feed.refresh(&world.state, Some(&prod)));
+    feed.replace_set(world.build_set(None), Some(&prod));
+    assert!(!feed.refresh(&world.state, Some(&prod)) && !feed.is_outdated(&world.state));
     let mut look =
-        |world: &World| (feed.look(&world.state, Some(&prod)), feed.is_outdated(&world.state));
+        |world: &World| (feed.refresh(&world.state, Some(&prod)), feed.is_outdated(&world.state));
     let key = EventHash::of(b"edge-2");
     let certificate_expires_at = NOW.plus(DurationMs(99_000));
     let edge = ActorName::Node("edge-2".parse().expect("id"));
     world.run(edge, Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at, key }));
     assert_eq!(look(&world), (false, false), "a renewal is its own");
     let (name, deadline, reason) = ("edge-2".parse().expect("id"), DurationMs(1), String::new());
-    world.admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
+    world.run_as_admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
     assert_eq!(look(&world), (true, false));
-    world.admin(Command::Fleet(fleet::FleetCommand::RemoveNode {
+    world.run_as_admin(Command::Fleet(fleet::FleetCommand::RemoveNode {
         name: "edge-2".parse().expect("id"),
     }));
     assert_eq!(look(&world), (true, true), "it has to hear that it is out, and others know it");
@@ -220,22 +230,22 @@ fn nodes_hear_of_what_concerns_them_alone() {
 }
 
 #[test]
-fn changes_are_kept_for_who_comes_back_and_have_a_bound() {
+fn delta_history_is_bounded_by_size() {
     let mut world = World::new();
-    let first = world.set(None);
+    let first = world.build_set(None);
     let mut last = Arc::clone(&first);
     for n in 0..8 {
         let text = format!("permit(principal, action, resource); // {n} {}", "x".repeat(300_000));
         let files = vec![writ_model::config::PolicyFile { name: "a.cedar".into(), text }];
-        world.admin(Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }));
-        last = world.set(Some(&last));
+        world.run_as_admin(Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }));
+        last = world.build_set(Some(&last));
     }
-    assert!(last.since(&first.mark()).is_none(), "that is long ago");
-    assert!(last.since(&last.mark()).is_some());
+    assert!(last.deltas_since(&first.version()).is_none(), "that is long ago");
+    assert!(last.deltas_since(&last.version()).is_some());
 }
 
 #[tokio::test]
-async fn a_new_leader_sends_what_its_edges_lack() {
+async fn new_leader_has_deltas_for_recent_epochs() {
     let mut world = World::new();
     let (state, states) = watch::channel(Arc::new(world.state.clone()));
     let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&world.keys)));
@@ -246,7 +256,7 @@ async fn a_new_leader_sends_what_its_edges_lack() {
         world.add(&format!("user:p{n}"));
         state.send_replace(Arc::new(world.state.clone()));
         assert!(futures::poll!(&mut running).is_pending());
-        told.push(world.set(None).mark());
+        told.push(world.build_set(None).version());
     }
     let mut feed = publisher.subscribe(Some(&prod()));
     let set = tokio::select! {
@@ -254,6 +264,6 @@ async fn a_new_leader_sends_what_its_edges_lack() {
         () = running => None,
     };
     let set = set.expect("made");
-    assert!(told[1..].iter().all(|held| set.since(held).is_some()));
-    assert!(set.since(&told[0]).is_none(), "control: that is too long ago");
+    assert!(told[1..].iter().all(|held| set.deltas_since(held).is_some()));
+    assert!(set.deltas_since(&told[0]).is_none(), "control: that is too long ago");
 }

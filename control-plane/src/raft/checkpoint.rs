@@ -38,7 +38,7 @@ pub(super) struct StateCheckpoint {
     last: Arc<AtomicU64>,
 }
 
-fn damaged(reason: &str) -> io::Error {
+fn corruption_error(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
@@ -55,21 +55,21 @@ impl StateCheckpoint {
         let end = bytes
             .iter()
             .position(|byte| *byte == b'\n')
-            .ok_or_else(|| damaged("the file is truncated"))?;
+            .ok_or_else(|| corruption_error("the file is truncated"))?;
         let (header, state) = bytes.split_at(end);
         let state = state.get(1..).unwrap_or_default();
         let header: StateCheckpointHeader = serde_json::from_slice(header)?;
         if header.format != STATE_FORMAT {
-            return Err(damaged("the file was written by another version"));
+            return Err(corruption_error("the file was written by another version"));
         }
         if header.digest != EventHash::of(state) {
-            return Err(damaged("the file's digest does not match"));
+            return Err(corruption_error("the file's digest does not match"));
         }
         Ok(serde_json::from_slice(state)?)
     }
 
     /// Records that the stored checkpoint is the state at event `last`.
-    pub(super) fn is_at(&self, last: EventSeq) {
+    pub(super) fn set_position(&self, last: EventSeq) {
         self.last.store(last.0, Ordering::Relaxed);
     }
 
@@ -85,7 +85,7 @@ impl StateCheckpoint {
     }
 
     /// Returns true if a checkpoint is due after event `last`. The caller must then write it.
-    pub(super) fn is_due(&self, last: EventSeq) -> bool {
+    pub(super) fn claim_if_due(&self, last: EventSeq) -> bool {
         let known = self.last.load(Ordering::Relaxed);
         last.0.saturating_sub(known) >= EVERY_EVENTS
             && self
@@ -95,7 +95,7 @@ impl StateCheckpoint {
     }
 
     /// Writes a checkpoint. A failure is only logged, because it merely slows the next startup.
-    pub(super) fn make(&self, state: &ControlState) {
+    pub(super) fn write_or_warn(&self, state: &ControlState) {
         if let Err(error) = self.write(state) {
             tracing::warn!(%error, "could not write the state checkpoint; the next start will replay more of the log");
         }
@@ -104,14 +104,14 @@ impl StateCheckpoint {
 
 /// Verifies the hash chain up to `end`, which a startup from a checkpoint skipped. Fails if an
 /// event is missing or was modified. Uses at most half of one CPU core.
-pub async fn check(store: Arc<RaftStore>, end: EventSeq) -> io::Result<()> {
+pub async fn verify_hash_chain(store: Arc<RaftStore>, end: EventSeq) -> io::Result<()> {
     let mut checked = ChainLinks::default();
     while checked.seq() < end {
         let (begun, store) = (Instant::now(), Arc::clone(&store));
-        let next = move || store.check(checked, end, CHECKED_EVENTS);
+        let next = move || store.verify_chain(checked, end, CHECKED_EVENTS);
         let next = tokio::task::spawn_blocking(next).await.map_err(io::Error::other)??;
         if next == checked {
-            return Err(damaged("events are missing"));
+            return Err(corruption_error("events are missing"));
         }
         checked = next;
         tokio::time::sleep(begun.elapsed()).await;

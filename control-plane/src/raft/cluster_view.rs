@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClusterView {
     /// This node's id.
-    pub(crate) own: u64,
+    pub(crate) own_id: u64,
     /// The current leader, if known. A failed leader is still reported for a short time.
     pub(crate) leader: Option<u64>,
     /// The Raft term, which differs for each period of leadership.
@@ -34,7 +34,7 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    pub(crate) fn of(raft: &Raft, contact: &PeerTracker) -> Self {
+    pub(crate) fn from_raft(raft: &Raft, contact: &PeerTracker) -> Self {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let (own, members) = (metrics.id, &metrics.membership_config);
@@ -42,12 +42,12 @@ impl ClusterView {
         let decides_alone = voters.iter().eq([&own]);
         // By then the others have elected a new leader, or cannot elect one.
         let is_cut_off = |leader: u64| match leader == own {
-            true => !decides_alone && majority_heard(raft) > Some(CUT_OFF_AFTER),
+            true => !decides_alone && time_since_quorum_ack(raft) > Some(CUT_OFF_AFTER),
             // Raft still names it as the leader, but requests forwarded to it would hang.
-            false => contact.silence(leader) > CUT_OFF_AFTER,
+            false => contact.time_since_append(leader) > CUT_OFF_AFTER,
         };
         Self {
-            own,
+            own_id: own,
             leader: metrics.current_leader.filter(|leader| !is_cut_off(*leader)),
             term: metrics.vote.leader_id.term,
             nodes: members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
@@ -55,13 +55,13 @@ impl ClusterView {
         }
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.leader == Some(self.own)
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leader == Some(self.own_id)
     }
 
     /// Returns true if this node is the only member.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.nodes.len() == 1 && self.nodes.contains_key(&self.own)
+    pub(crate) fn is_single_node(&self) -> bool {
+        self.nodes.len() == 1 && self.nodes.contains_key(&self.own_id)
     }
 }
 
@@ -69,45 +69,45 @@ impl ClusterView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplicationProgress {
     /// The number of log entries that the node lacks.
-    pub(crate) behind: u64,
+    pub(crate) lag: u64,
     /// True if the node has not replied recently.
     pub(crate) is_silent: bool,
 }
 
 /// Returns the progress of node `id`. Meaningful only on the leader.
-pub(crate) fn progress(raft: &Raft, id: u64) -> ReplicationProgress {
+pub(crate) fn replication_progress(raft: &Raft, id: u64) -> ReplicationProgress {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let last = metrics.last_log_index.unwrap_or(0);
     if metrics.id == id {
-        return ReplicationProgress { behind: 0, is_silent: false };
+        return ReplicationProgress { lag: 0, is_silent: false };
     }
     let copies = metrics.replication.as_ref();
     let has = copies.and_then(|copies| copies.get(&id).cloned().flatten()).map_or(0, |at| at.index);
     let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).cloned().flatten());
     let is_heard = heard.is_some_and(|at| at.elapsed() < SILENT_AFTER);
-    ReplicationProgress { behind: last.saturating_sub(has), is_silent: !is_heard }
+    ReplicationProgress { lag: last.saturating_sub(has), is_silent: !is_heard }
 }
 
 /// Returns the time since a majority last acknowledged this node as the leader, or `None` if none
 /// has yet.
-pub(crate) fn majority_heard(raft: &Raft) -> Option<Duration> {
+pub(crate) fn time_since_quorum_ack(raft: &Raft) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     metrics.last_quorum_acked.map(|at| at.elapsed())
 }
 
 /// Starts a task that keeps the view current for as long as Raft runs.
-pub(crate) fn follow(raft: &Raft, contact: PeerTracker) -> watch::Receiver<ClusterView> {
+pub(crate) fn spawn_watcher(raft: &Raft, contact: PeerTracker) -> watch::Receiver<ClusterView> {
     let mut metrics = raft.server_metrics();
-    let (sender, standing) = watch::channel(ClusterView::of(raft, &contact));
+    let (sender, standing) = watch::channel(ClusterView::from_raft(raft, &contact));
     let raft = raft.clone();
     tokio::spawn(async move {
         loop {
-            let now = ClusterView::of(&raft, &contact);
+            let now = ClusterView::from_raft(&raft, &contact);
             // A single node needs no heartbeats or elections, so Raft's timer is disabled.
-            raft.runtime_config().tick(!now.is_alone() || !now.leads());
-            let look = if now.is_alone() { Duration::MAX } else { LOOK_EVERY };
+            raft.runtime_config().tick(!now.is_single_node() || !now.is_leader());
+            let look = if now.is_single_node() { Duration::MAX } else { LOOK_EVERY };
             sender.send_if_modified(|known| {
                 let is_news = *known != now;
                 *known = now;
@@ -124,7 +124,7 @@ pub(crate) fn follow(raft: &Raft, contact: PeerTracker) -> watch::Receiver<Clust
 }
 
 /// Waits until `is_so` returns true or Raft stops.
-pub(crate) async fn until(
+pub(crate) async fn wait_until(
     mut standing: watch::Receiver<ClusterView>,
     is_so: impl Fn(&ClusterView) -> bool,
 ) {

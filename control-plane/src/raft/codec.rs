@@ -78,7 +78,7 @@ struct AppliedRow {
     event: Option<u64>,
 }
 
-fn damaged(error: impl std::fmt::Display) -> io::Error {
+fn corruption_error(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("the control plane's log is damaged: {error}"),
@@ -86,7 +86,7 @@ fn damaged(error: impl std::fmt::Display) -> io::Error {
 }
 
 fn decode<T: Message + Default>(bytes: &[u8]) -> io::Result<T> {
-    T::decode(bytes).map_err(damaged)
+    T::decode(bytes).map_err(corruption_error)
 }
 
 impl From<LogId> for LogIdRow {
@@ -123,7 +123,7 @@ impl TryFrom<MembershipRow> for Membership {
             row.configs.into_iter().map(|c| c.ids.into_iter().collect()).collect();
         let nodes: BTreeMap<u64, BasicNode> =
             row.nodes.into_iter().map(|n| (n.id, BasicNode { addr: n.address })).collect();
-        Self::new(configs, nodes).map_err(damaged)
+        Self::new(configs, nodes).map_err(corruption_error)
     }
 }
 
@@ -155,7 +155,7 @@ pub(super) fn encode_entry(entry: &RaftEntry) -> io::Result<Vec<u8>> {
     match &entry.payload {
         EntryPayload::Blank => {}
         EntryPayload::Normal(batch) => {
-            row.batch = Some(serde_json::to_vec(batch).map_err(damaged)?);
+            row.batch = Some(serde_json::to_vec(batch).map_err(corruption_error)?);
         }
         EntryPayload::Membership(membership) => row.membership = Some(membership.into()),
     }
@@ -166,11 +166,13 @@ pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<RaftEntry> {
     let EntryRow { log_id, batch, membership } = decode(bytes)?;
     let payload = match (batch, membership) {
         (None, None) => EntryPayload::Blank,
-        (Some(json), None) => {
-            EntryPayload::Normal(serde_json::from_slice::<EventBatch>(&json).map_err(damaged)?)
-        }
+        (Some(json), None) => EntryPayload::Normal(
+            serde_json::from_slice::<EventBatch>(&json).map_err(corruption_error)?,
+        ),
         (None, Some(row)) => EntryPayload::Membership(row.try_into()?),
-        (Some(_), Some(_)) => return Err(damaged("an entry has both events and a membership")),
+        (Some(_), Some(_)) => {
+            return Err(corruption_error("an entry has both events and a membership"));
+        }
     };
     Ok(RaftEntry { log_id: log_id.into(), payload })
 }

@@ -17,7 +17,12 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
 /// with a pre-vote, which no node grants while it hears from a leader.
-pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker, lease: Duration) {
+pub(super) async fn monitor_leader(
+    raft: Raft,
+    network: PeerNetwork,
+    contact: PeerTracker,
+    lease: Duration,
+) {
     let mut metrics = raft.server_metrics();
     loop {
         let leader = {
@@ -30,11 +35,11 @@ pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker
         };
         let wait = match leader {
             None => Duration::MAX,
-            Some((id, _)) if contact.silence(id) < lease => {
-                lease.saturating_sub(contact.silence(id))
+            Some((id, _)) if contact.time_since_append(id) < lease => {
+                lease.saturating_sub(contact.time_since_append(id))
             }
             Some((id, address)) => {
-                let is_gone = contact.may_lead() && network.is_gone(id, &address).await;
+                let is_gone = contact.may_lead() && network.is_known_down(id, &address).await;
                 // Skip this if an election has started in the meantime.
                 let is_last = metrics.borrow_watched().current_leader == Some(id);
                 if is_gone && is_last && raft.trigger().elect(true).await.is_err() {

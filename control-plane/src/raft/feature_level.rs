@@ -28,7 +28,7 @@ impl PeerFeatureLevel {
     }
 
     /// Checks that `command` may raise the log to `level`.
-    pub(crate) fn allows(&self, level: u32, command: &Command) -> Result<(), Refusal> {
+    pub(crate) fn check_level_raise(&self, level: u32, command: &Command) -> Result<(), Refusal> {
         let known = self.0.load(Ordering::Relaxed);
         let reason = if level > known {
             "not all control plane nodes report a version that supports this command; upgrade them and start them, or remove those that no longer exist"

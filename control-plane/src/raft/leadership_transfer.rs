@@ -14,7 +14,7 @@ const SILENT_FOR: Duration = Duration::from_secs(5);
 
 /// Transfers leadership to `next`, or else to whichever node the others elect. Returns once another
 /// node leads, and fails if none takes over in time.
-pub(crate) async fn hand_over(raft: Raft, next: u64) -> Result<(), String> {
+pub(crate) async fn transfer_leadership(raft: Raft, next: u64) -> Result<(), String> {
     let own = raft.metrics().borrow_watched().id;
     let is_over = |within| {
         let wait = raft.wait(Some(within));

@@ -72,7 +72,7 @@ impl LogStore {
     }
 
     /// Makes all writes so far durable, without holding up the runtime.
-    async fn synced(&self) -> io::Result<()> {
+    async fn sync_to_disk(&self) -> io::Result<()> {
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)?
     }
@@ -147,7 +147,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         self.store.put_meta(VOTE, &codec::encode_vote(vote))?;
         // C3: a vote that is forgotten could elect two leaders of one term.
-        self.synced().await
+        self.sync_to_disk().await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -170,7 +170,7 @@ impl RaftLogStorage<Types> for LogStore {
         let (mut batch, mut written) = (WriteBatch::default(), Vec::new());
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
-            batch.put_cf(self.store.family(LOG)?, entry.log_id.index.to_be_bytes(), &bytes);
+            batch.put_cf(self.store.column_family(LOG)?, entry.log_id.index.to_be_bytes(), &bytes);
             written.push((entry, bytes.len()));
         }
         self.store.write(batch)?;
@@ -185,9 +185,13 @@ impl RaftLogStorage<Types> for LogStore {
         *self.tail.lock() = LogTailCache::default();
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
         let mut batch = WriteBatch::default();
-        batch.delete_range_cf(self.store.family(LOG)?, from.to_be_bytes(), u64::MAX.to_be_bytes());
+        batch.delete_range_cf(
+            self.store.column_family(LOG)?,
+            from.to_be_bytes(),
+            u64::MAX.to_be_bytes(),
+        );
         self.store.write(batch)?;
-        self.synced().await
+        self.sync_to_disk().await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
@@ -195,9 +199,13 @@ impl RaftLogStorage<Types> for LogStore {
         let upto = log_id.index.saturating_add(1);
         let mut batch = WriteBatch::default();
         // One atomic write, so that a crash never leaves a gap without the purge marker.
-        batch.put_cf(self.store.family(META)?, PURGED, codec::encode_log_id(log_id));
-        batch.delete_range_cf(self.store.family(LOG)?, 0_u64.to_be_bytes(), upto.to_be_bytes());
+        batch.put_cf(self.store.column_family(META)?, PURGED, codec::encode_log_id(log_id));
+        batch.delete_range_cf(
+            self.store.column_family(LOG)?,
+            0_u64.to_be_bytes(),
+            upto.to_be_bytes(),
+        );
         self.store.write(batch)?;
-        self.synced().await
+        self.sync_to_disk().await
     }
 }

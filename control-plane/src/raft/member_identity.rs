@@ -16,7 +16,7 @@ use crate::raft::{OpenError, RaftStore};
 pub(crate) const FILE: &str = "member.json";
 
 /// Removes the identity file that an unfinished join left behind.
-pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn remove_identity_file(data_dir: &Path) -> io::Result<()> {
     match std::fs::remove_file(data_dir.join(FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -38,13 +38,13 @@ pub(crate) struct MemberIdentity {
 
 impl MemberIdentity {
     /// Returns true if this node created the log.
-    pub(crate) fn began(&self) -> bool {
+    pub(crate) fn is_founder(&self) -> bool {
         self.id == self.recorded_as
     }
 
     /// Loads the identity of the node in `data_dir`. If there is no log yet, creates the first node
     /// of a new cluster with id `id`.
-    pub(crate) fn load_or_begin(
+    pub(crate) fn load_or_create(
         data_dir: &Path,
         store: &RaftStore,
         id: u64,
@@ -52,36 +52,40 @@ impl MemberIdentity {
     ) -> Result<Self, OpenError> {
         let path = data_dir.join(FILE);
         let failed = |source: io::Error| OpenError::Identity(path.clone(), source);
-        let stored = store.member().map_err(failed)?;
+        let stored = store.member_identity().map_err(failed)?;
         let is_there = path.exists();
         let own = match stored {
             Some(text) => serde_json::from_slice(&text).map_err(|e| failed(e.into()))?,
             None if is_there => return Err(OpenError::Forgetful(data_dir.to_owned())),
             None => {
-                let own = Self { id, log: ids.secret("log"), recorded_as: id };
-                own.keep_in(store).map_err(failed)?;
+                let own = Self { id, log: ids.new_secret("log"), recorded_as: id };
+                own.save_to_store(store).map_err(failed)?;
                 own
             }
         };
         if !is_there {
-            own.note(&path)?;
+            own.save_to_file(&path)?;
         }
         Ok(own)
     }
 
-    fn keep_in(&self, store: &RaftStore) -> io::Result<()> {
-        store.keep_member(&serde_json::to_vec(self)?)
+    fn save_to_store(&self, store: &RaftStore) -> io::Result<()> {
+        store.save_member_identity(&serde_json::to_vec(self)?)
     }
 
-    fn note(&self, path: &Path) -> Result<(), OpenError> {
+    fn save_to_file(&self, path: &Path) -> Result<(), OpenError> {
         let text = serde_json::to_vec(self).unwrap_or_default();
         Ok(write_private(path, &text)?)
     }
 
     /// Stores this identity in a new `data_dir`.
-    pub(crate) fn settle(&self, data_dir: &Path, store: &RaftStore) -> Result<(), OpenError> {
+    pub(crate) fn save_to_data_dir(
+        &self,
+        data_dir: &Path,
+        store: &RaftStore,
+    ) -> Result<(), OpenError> {
         let path = data_dir.join(FILE);
-        self.keep_in(store).map_err(|source| OpenError::Identity(path.clone(), source))?;
-        self.note(&path)
+        self.save_to_store(store).map_err(|source| OpenError::Identity(path.clone(), source))?;
+        self.save_to_file(&path)
     }
 }

@@ -26,15 +26,15 @@ mod wire;
 use std::fmt;
 use std::sync::Arc;
 
-pub use checkpoint::check;
-pub(crate) use leadership_transfer::hand_over;
+pub use checkpoint::verify_hash_chain;
+pub(crate) use leadership_transfer::transfer_leadership;
 pub use log::LogStore;
 pub use network::PeerNetwork;
 pub use open_error::OpenError;
 pub(crate) use replication_service::ReplicationHandler;
 pub use request_dedup::{DedupCache, DedupEntry};
 use serde::{Deserialize, Serialize};
-pub(crate) use start::{RaftRuntime, shorten, start};
+pub(crate) use start::{RaftRuntime, snapshot_and_purge, start};
 pub use state_machine::{EventStateMachine, PreparedStateSlot, SnapshotRef};
 pub use store::{Durability, PAGE_BYTES_MAX, RaftStore, StoreError};
 use tokio::sync::watch;
@@ -93,13 +93,13 @@ pub struct RaftNode {
     /// The slot where the writer stores precomputed states.
     pub prepared: PreparedStateSlot,
     /// The last event that startup skipped. [`check`] verifies the events up to it.
-    pub unchecked: EventSeq,
+    pub last_unverified: EventSeq,
     /// The results of recent requests.
-    pub answered: DedupCache,
+    pub dedup: DedupCache,
     /// The highest event level that all other nodes support.
-    pub known_to_all: PeerFeatureLevel,
+    pub peer_level: PeerFeatureLevel,
     /// This node's observations of its peers.
-    pub contact: PeerTracker,
+    pub peers: PeerTracker,
     /// The node's copy of the log.
     pub store: Arc<RaftStore>,
 }

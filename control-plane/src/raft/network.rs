@@ -60,13 +60,13 @@ type CachedPeerClient = (ReplicationClient, String, CertificateStamp);
 /// to connect across regions.
 #[derive(Clone)]
 pub struct PeerNetwork {
-    nodes: PeerConnector,
-    open: Arc<Mutex<BTreeMap<(u64, TrafficClass), CachedPeerClient>>>,
+    connector: PeerConnector,
+    channels: Arc<Mutex<BTreeMap<(u64, TrafficClass), CachedPeerClient>>>,
 }
 
 impl PeerNetwork {
     pub(crate) fn new(nodes: PeerConnector) -> Self {
-        Self { nodes, open: Arc::default() }
+        Self { connector: nodes, channels: Arc::default() }
     }
 
     fn client(
@@ -75,47 +75,52 @@ impl PeerNetwork {
         address: &str,
         load: TrafficClass,
     ) -> Result<ReplicationClient, Unreachable<Types>> {
-        let mut open = self.open.lock();
+        let mut open = self.channels.lock();
         if let Some((client, to, stamp)) = open.get(&(id, load))
             && to == address
-            && self.nodes.is_fresh(stamp)
+            && self.connector.is_fresh(stamp)
         {
             return Ok(client.clone());
         }
-        let stamp = self.nodes.stamp();
-        let channel = self.nodes.channel(id, address).map_err(unreachable)?;
+        let stamp = self.connector.stamp();
+        let channel = self.connector.channel(id, address).map_err(unreachable_error)?;
         let client = ReplicationServiceClient::new(channel);
         open.insert((id, load), (client.clone(), address.to_owned(), stamp));
         Ok(client)
     }
 
     /// Probes node `id`. Returns `None` if it does not reply within `within`.
-    async fn ask(
+    async fn probe(
         &self,
         (id, address): (u64, &str),
         load: TrafficClass,
         within: Duration,
     ) -> Option<Result<v1::EventsHeldReply, Status>> {
-        let held = v1::EventsHeldRequest { call: Some(self.nodes.call(id)) };
+        let held = v1::EventsHeldRequest { call: Some(self.connector.call_header(id)) };
         let mut client = self.client(id, address, load).ok()?;
         let reply = tokio::time::timeout(within, client.events_held(held)).await.ok()?;
         Some(reply.map(Response::into_inner))
     }
 
     /// Opens both connections to a node, and returns its feature level and clock offset.
-    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<(PeerReport, Timestamp)> {
-        let asked = (self.nodes.clock)();
-        let ask = |load| self.ask((id, address), load, GREETED_WITHIN);
+    pub(super) async fn fetch_peer_report(
+        &self,
+        id: u64,
+        address: &str,
+    ) -> Option<(PeerReport, Timestamp)> {
+        let asked = (self.connector.clock)();
+        let ask = |load| self.probe((id, address), load, GREETED_WITHIN);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
         let v1::EventsHeldReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
-        let report = PeerReport::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)()));
+        let report =
+            PeerReport::new(level, Timestamp(now_micros), (asked, (self.connector.clock)()));
         Some((report, Timestamp(last_backup_micros)))
     }
 
     /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow
     /// or unreachable node yields false.
-    pub(super) async fn is_gone(&self, id: u64, address: &str) -> bool {
-        matches!(self.ask((id, address), TrafficClass::Small, REFUSED_WITHIN).await, Some(Err(_)))
+    pub(super) async fn is_known_down(&self, id: u64, address: &str) -> bool {
+        matches!(self.probe((id, address), TrafficClass::Small, REFUSED_WITHIN).await, Some(Err(_)))
     }
 }
 
@@ -135,17 +140,17 @@ pub struct PeerRaftClient {
     address: String,
 }
 
-fn unreachable(reason: impl std::fmt::Display) -> Unreachable<Types> {
+fn unreachable_error(reason: impl std::fmt::Display) -> Unreachable<Types> {
     Unreachable::new(&AnyError::error(reason))
 }
 
-async fn answer<T>(
+async fn call_with_timeout<T>(
     within: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, RPCError<Types>> {
     match tokio::time::timeout(within, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(RPCError::Unreachable(unreachable(status.message()))),
+        Ok(Err(status)) => Err(RPCError::Unreachable(unreachable_error(status.message()))),
         Err(_) => {
             let late = AnyError::error(format!("no answer within {within:?}"));
             Err(RPCError::Network(NetworkError::new(&late)))
@@ -158,8 +163,8 @@ impl PeerRaftClient {
         self.network.client(self.id, &self.address, load)
     }
 
-    fn call(&self) -> v1::NodeCall {
-        self.network.nodes.call(self.id)
+    fn call_header(&self) -> v1::NodeCall {
+        self.network.connector.call_header(self.id)
     }
 
     /// Sends the next request. Returns its reply, and true if all entries were accepted.
@@ -187,7 +192,7 @@ impl PeerRaftClient {
                 let notice = tokio::spawn(async move { node.append(request, &option).await });
                 tokio::select! {
                     biased;
-                    reply = notice => reply.unwrap_or_else(|error| Err(unreachable(error).into())),
+                    reply = notice => reply.unwrap_or_else(|error| Err(unreachable_error(error).into())),
                     Some(next) = requests.next() => {
                         request = next;
                         continue;
@@ -215,30 +220,31 @@ impl PeerRaftClient {
         let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
         let mut client = self.client(load)?;
         let request = v1::AppendRequest {
-            call: Some(self.call()),
-            vote: Some(wire::vote(&vote)),
-            previous: prev_log_id.map(wire::position),
-            entries: encoded.map_err(unreachable)?,
-            committed: leader_commit.map(wire::position),
+            call: Some(self.call_header()),
+            vote: Some(wire::encode_vote(&vote)),
+            previous: prev_log_id.map(wire::encode_log_id),
+            entries: encoded.map_err(unreachable_error)?,
+            committed: leader_commit.map(wire::encode_log_id),
         };
-        let reply = answer(within, client.append(request)).await?;
+        let reply = call_with_timeout(within, client.append(request)).await?;
         match reply.outcome() {
             Outcome::Whole => Ok(AppendEntriesResponse::Success),
             Outcome::Part => {
-                Ok(AppendEntriesResponse::PartialSuccess(reply.upto.map(wire::log_id)))
+                Ok(AppendEntriesResponse::PartialSuccess(reply.upto.map(wire::decode_log_id)))
             }
             Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
             Outcome::NewerVote => {
-                let vote = wire::of_vote(reply.vote).map_err(|e| unreachable(e.message()))?;
+                let vote =
+                    wire::decode_vote(reply.vote).map_err(|e| unreachable_error(e.message()))?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
-            Outcome::Unspecified => {
-                Err(RPCError::Unreachable(unreachable("the node replied with an unknown outcome")))
-            }
+            Outcome::Unspecified => Err(RPCError::Unreachable(unreachable_error(
+                "the node replied with an unknown outcome",
+            ))),
         }
     }
 
-    async fn elect(
+    async fn request_vote(
         &mut self,
         VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>,
         trial: bool,
@@ -246,21 +252,21 @@ impl PeerRaftClient {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(TrafficClass::Small)?;
         let request = v1::ElectRequest {
-            call: Some(self.call()),
-            vote: Some(wire::vote(&vote)),
-            last: last_log_id.map(wire::position),
+            call: Some(self.call_header()),
+            vote: Some(wire::encode_vote(&vote)),
+            last: last_log_id.map(wire::encode_log_id),
             handed_over: leadership_transfer,
             trial,
         };
-        let reply = answer(option.hard_ttl(), client.elect(request)).await?;
+        let reply = call_with_timeout(option.hard_ttl(), client.elect(request)).await?;
         let v1::ElectReply { vote, granted, last } = reply;
-        let vote = wire::of_vote(vote).map_err(|e| unreachable(e.message()))?;
-        Ok(VoteResponse { vote, vote_granted: granted, last_log_id: last.map(wire::log_id) })
+        let vote = wire::decode_vote(vote).map_err(|e| unreachable_error(e.message()))?;
+        Ok(VoteResponse { vote, vote_granted: granted, last_log_id: last.map(wire::decode_log_id) })
     }
 
     /// Installs a snapshot on the node: sends the events that it lacks, and their position in the
     /// Raft log.
-    async fn install(
+    async fn send_snapshot(
         mut client: ReplicationClient,
         (call, vote): (v1::NodeCall, RaftVote),
         snapshot: Snapshot,
@@ -272,28 +278,29 @@ impl PeerRaftClient {
         let held = EventSeq(event);
         if held.0 > 0 && held <= snapshot.last {
             // Committed events are identical on every node (C1).
-            let own = snapshot.store.hash(held).map_err(internal)?;
+            let own = snapshot.store.event_hash(held).map_err(internal)?;
             if own.is_none_or(|own| own.0 != hash[..]) {
                 let reason = format!("event {held} on node {} differs from this node's", call.to);
                 tracing::error!(%reason, "event logs have diverged; remove that node and join it again");
                 return Err(Status::data_loss(reason));
             }
         }
-        let last_hash = snapshot.store.hash(snapshot.last).map_err(internal)?.unwrap_or_default();
+        let last_hash =
+            snapshot.store.event_hash(snapshot.last).map_err(internal)?.unwrap_or_default();
         let first = v1::InstallPart {
             call: Some(call),
-            vote: Some(wire::vote(&vote)),
+            vote: Some(wire::encode_vote(&vote)),
             position: codec::encode_applied(meta.last_log_id, &meta.last_membership, None),
             last_event: snapshot.last.0,
             last_hash: last_hash.0.to_vec(),
-            answered: snapshot.answered.clone(),
+            answered: snapshot.dedup_entries.clone(),
             events: Vec::new(),
         };
         let (parts, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let (mut after, mut part) = (held, first);
             while parts.blocking_send(part).is_ok() {
-                let page = snapshot.store.stored(after, snapshot.last, PART_BYTES);
+                let page = snapshot.store.stored_events(after, snapshot.last, PART_BYTES);
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
                 let events = page.unwrap_or_default();
                 if events.is_empty() {
@@ -304,7 +311,7 @@ impl PeerRaftClient {
             }
         });
         let reply = client.install(ReceiverStream::new(stream)).await?.into_inner();
-        wire::of_vote(reply.vote)
+        wire::decode_vote(reply.vote)
     }
 }
 
@@ -345,7 +352,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.elect(rpc, false, &option).await
+        self.request_vote(rpc, false, &option).await
     }
 
     async fn pre_vote(
@@ -353,7 +360,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.elect(rpc, true, &option).await
+        self.request_vote(rpc, true, &option).await
     }
 
     async fn full_snapshot(
@@ -364,11 +371,11 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let client = self.client(TrafficClass::Large)?;
-        let install = Self::install(client, (self.call(), vote), snapshot);
+        let install = Self::send_snapshot(client, (self.call_header(), vote), snapshot);
         tokio::select! {
             installed = install => match installed {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
-                Err(status) => Err(unreachable(status.message()).into()),
+                Err(status) => Err(unreachable_error(status.message()).into()),
             },
             closed = cancel => Err(closed.into()),
         }
@@ -381,13 +388,13 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let mut client = self.client(TrafficClass::Small)?;
         let wire = v1::HandOverRequest {
-            call: Some(self.call()),
-            vote: Some(wire::vote(request.from_leader())),
-            last: request.last_log_id().copied().map(wire::position),
+            call: Some(self.call_header()),
+            vote: Some(wire::encode_vote(request.from_leader())),
+            last: request.last_log_id().copied().map(wire::encode_log_id),
             next: *request.to_node_id(),
         };
         let v1::HandOverReply { refused } =
-            answer(option.hard_ttl(), client.hand_over(wire)).await?;
+            call_with_timeout(option.hard_ttl(), client.hand_over(wire)).await?;
         // A refusal is only logged: the caller checks which node leads.
         if !refused.is_empty() {
             tracing::warn!(node = self.id, %refused, "a node refused the leadership transfer");

@@ -45,7 +45,7 @@ pub(crate) struct CertificateStamp {
 pub(crate) struct PeerConnector {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) clock: Clock,
-    pub(crate) own: MemberIdentity,
+    pub(crate) identity: MemberIdentity,
 }
 
 impl PeerConnector {
@@ -60,8 +60,8 @@ impl PeerConnector {
     }
 
     /// Returns the header that identifies this node and its log in a call to node `to`.
-    pub(crate) fn call(&self, to: u64) -> v1::NodeCall {
-        v1::NodeCall { log: self.own.log.clone(), from: self.own.id, to }
+    pub(crate) fn call_header(&self, to: u64) -> v1::NodeCall {
+        v1::NodeCall { log: self.identity.log.clone(), from: self.identity.id, to }
     }
 
     /// Returns a channel to node `id`. The server's certificate must name exactly that node.
@@ -71,7 +71,7 @@ impl PeerConnector {
         let expected = ExpectedPeer::enrolled(PeerRole::ControlPlane, is_it);
         // C6: a node that was removed before a rotation holds the previous CA's key.
         let keys = self.keys.get();
-        let endpoint = self.endpoint(self.own.id, address, expected, keys.current.ca.pem())?;
+        let endpoint = self.endpoint(self.identity.id, address, expected, keys.current.ca.pem())?;
         let endpoint = endpoint
             .initial_stream_window_size(ANSWER_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -83,9 +83,11 @@ impl PeerConnector {
 
     /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
     /// the log.
-    pub(crate) fn lake(&self, address: &str) -> Result<Channel, String> {
+    pub(crate) fn lake_channel(&self, address: &str) -> Result<Channel, String> {
         let trusted = &self.keys.get().trusted_pem;
-        Ok(self.endpoint(self.own.recorded_as, address, PeerRole::Lake, trusted)?.connect_lazy())
+        Ok(self
+            .endpoint(self.identity.recorded_as, address, PeerRole::Lake, trusted)?
+            .connect_lazy())
     }
 
     fn endpoint(
@@ -96,8 +98,13 @@ impl PeerConnector {
         ca_pem: &str,
     ) -> Result<Endpoint, String> {
         let subject = CertificateSubject::ControlPlane(id);
-        let own =
-            self.keys.get().own.ca.own(&subject, &[], (self.clock)()).map_err(|e| e.to_string())?;
+        let own = self
+            .keys
+            .get()
+            .own_issuer
+            .ca
+            .issue_own_certificate(&subject, &[], (self.clock)())
+            .map_err(|e| e.to_string())?;
         let own = Identity::from_pem(own.certificate_pem, own.key_pem);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|e| e.to_string())?

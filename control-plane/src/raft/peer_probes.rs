@@ -6,16 +6,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::type_config::async_runtime::WatchReceiver;
 
-use super::{PeerFeatureLevel, PeerNetwork, Raft, hand_over};
+use super::{PeerFeatureLevel, PeerNetwork, Raft, transfer_leadership};
 use crate::raft::cluster_view::ClusterView;
 use crate::raft::feature_level::ALONE;
-use crate::raft::peer_tracker::{PeerReport, PeerTracker, is_clock_off};
+use crate::raft::peer_tracker::{PeerReport, PeerTracker, is_clock_skewed};
 
 /// Interval between probes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Probes the other nodes for as long as Raft runs.
-pub(super) async fn exchange(
+pub(super) async fn probe_peers(
     raft: Raft,
     network: PeerNetwork,
     contact: PeerTracker,
@@ -23,16 +23,16 @@ pub(super) async fn exchange(
 ) {
     let mut members = raft.server_metrics();
     loop {
-        let standing = ClusterView::of(&raft, &contact);
-        let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own);
+        let standing = ClusterView::from_raft(&raft, &contact);
+        let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own_id);
         let ask = others().map(async |(id, address)| {
-            let (report, last_backup) = network.greet(*id, address).await?;
-            contact.note_backup(last_backup);
+            let (report, last_backup) = network.fetch_peer_report(*id, address).await?;
+            contact.record_backup(last_backup);
             Some((*id, report))
         });
         let mut answers: Vec<(u64, PeerReport)> =
             join_all(ask).await.into_iter().flatten().collect();
-        answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));
+        answers.iter().for_each(|(id, greeting)| contact.record_report(*id, *greeting));
         // A node that does not reply counts as level 0: it may be rolling back to the previous
         // version.
         let level =
@@ -40,7 +40,7 @@ pub(super) async fn exchange(
         let known = others().map(|(id, _)| level(id)).min();
         known_to_all.set(known.unwrap_or(ALONE));
         answers.retain(|(id, _)| standing.voters.contains(id));
-        heed_clocks(&raft, &contact, &standing, &answers).await;
+        bar_skewed_leader(&raft, &contact, &standing, &answers).await;
         let wait = if known.is_none() { Duration::MAX } else { LOOK_EVERY };
         if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
             return;
@@ -50,15 +50,15 @@ pub(super) async fn exchange(
 
 /// Prevents a node with a skewed clock from leading. It still replicates and votes, which need no
 /// clock.
-async fn heed_clocks(
+async fn bar_skewed_leader(
     raft: &Raft,
     contact: &PeerTracker,
     standing: &ClusterView,
     voters: &[(u64, PeerReport)],
 ) {
     let greetings: Vec<PeerReport> = voters.iter().map(|(_, greeting)| *greeting).collect();
-    let is_off = is_clock_off(&greetings, standing.voters.len());
-    if contact.note_own_clock(is_off) {
+    let is_off = is_clock_skewed(&greetings, standing.voters.len());
+    if contact.set_clock_skewed(is_off) {
         raft.runtime_config().elect(!is_off);
         if is_off {
             tracing::error!(
@@ -66,9 +66,9 @@ async fn heed_clocks(
             );
         }
     }
-    let next = voters.iter().find(|(_, greeting)| greeting.clocks_differ());
-    if let Some((next, _)) = next.filter(|_| is_off && standing.leads())
-        && let Err(error) = hand_over(raft.clone(), *next).await
+    let next = voters.iter().find(|(_, greeting)| greeting.exceeds_clock_skew());
+    if let Some((next, _)) = next.filter(|_| is_off && standing.is_leader())
+        && let Err(error) = transfer_leadership(raft.clone(), *next).await
     {
         tracing::warn!(%error, "no other node has taken over yet");
     }

@@ -18,9 +18,9 @@ pub struct PeerTracker(Arc<Mutex<PeerTrackerState>>);
 
 #[derive(Debug, Default)]
 struct PeerTrackerState {
-    appended: BTreeMap<u64, Instant>,
-    greetings: BTreeMap<u64, PeerReport>,
-    is_clock_off: bool,
+    last_append: BTreeMap<u64, Instant>,
+    reports: BTreeMap<u64, PeerReport>,
+    is_clock_skewed: bool,
     last_backup: Timestamp,
 }
 
@@ -48,7 +48,7 @@ impl PeerReport {
     }
 
     /// Returns true if the two clocks differ by more than the tolerated skew.
-    pub(crate) fn clocks_differ(self) -> bool {
+    pub(crate) fn exceeds_clock_skew(self) -> bool {
         self.clock_ahead_ms.unsigned_abs() > CLOCK_OFF_MS
     }
 }
@@ -56,8 +56,8 @@ impl PeerReport {
 /// Returns true if a majority of the `voters` agree on a time that differs from this node's.
 /// `others` are the voters that just replied. Such a majority can also elect a leader without this
 /// node.
-pub(crate) fn is_clock_off(others: &[PeerReport], voters: usize) -> bool {
-    let differ = || others.iter().filter(|other| other.clocks_differ());
+pub(crate) fn is_clock_skewed(others: &[PeerReport], voters: usize) -> bool {
+    let differ = || others.iter().filter(|other| other.exceeds_clock_skew());
     differ().any(|one| {
         let is_near = |other: &&PeerReport| {
             other.clock_ahead_ms.abs_diff(one.clock_ahead_ms) <= CLOCK_OFF_MS / 2
@@ -68,25 +68,25 @@ pub(crate) fn is_clock_off(others: &[PeerReport], voters: usize) -> bool {
 
 impl PeerTracker {
     /// Records that node `id` sent a message as the leader.
-    pub(crate) fn appends(&self, id: u64) {
-        self.0.lock().appended.insert(id, Instant::now());
+    pub(crate) fn record_append(&self, id: u64) {
+        self.0.lock().last_append.insert(id, Instant::now());
     }
 
     /// Returns the time since node `id` last sent a message as the leader.
-    pub(crate) fn silence(&self, id: u64) -> Duration {
-        self.0.lock().appended.get(&id).map_or(Duration::MAX, Instant::elapsed)
+    pub(crate) fn time_since_append(&self, id: u64) -> Duration {
+        self.0.lock().last_append.get(&id).map_or(Duration::MAX, Instant::elapsed)
     }
 
-    pub(crate) fn greets(&self, id: u64, greeting: PeerReport) {
-        self.0.lock().greetings.insert(id, greeting);
+    pub(crate) fn record_report(&self, id: u64, greeting: PeerReport) {
+        self.0.lock().reports.insert(id, greeting);
     }
 
-    pub(crate) fn greeting(&self, id: u64) -> PeerReport {
-        self.0.lock().greetings.get(&id).copied().unwrap_or_default()
+    pub(crate) fn last_report(&self, id: u64) -> PeerReport {
+        self.0.lock().reports.get(&id).copied().unwrap_or_default()
     }
 
     /// Records the time of a peer's newest backup.
-    pub(crate) fn note_backup(&self, at: Timestamp) {
+    pub(crate) fn record_backup(&self, at: Timestamp) {
         let mut state = self.0.lock();
         state.last_backup = state.last_backup.max(at);
     }
@@ -96,15 +96,15 @@ impl PeerTracker {
         self.0.lock().last_backup
     }
 
-    /// Records the result of [`is_clock_off`]. Returns true if it changed.
-    pub(crate) fn note_own_clock(&self, is_off: bool) -> bool {
-        std::mem::replace(&mut self.0.lock().is_clock_off, is_off) != is_off
+    /// Records the result of [`is_clock_skewed`]. Returns true if it changed.
+    pub(crate) fn set_clock_skewed(&self, is_off: bool) -> bool {
+        std::mem::replace(&mut self.0.lock().is_clock_skewed, is_off) != is_off
     }
 
     /// Returns false if this node's clock is skewed. The leader's clock expires approvals and
     /// timestamps the log.
     pub(crate) fn may_lead(&self) -> bool {
-        !self.0.lock().is_clock_off
+        !self.0.lock().is_clock_skewed
     }
 }
 
@@ -114,22 +114,24 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    fn is_off(others: &[i64], voters: usize) -> bool {
+    fn is_skewed(others: &[i64], voters: usize) -> bool {
         let greeting = |ahead: &i64| PeerReport { level: 0, clock_ahead_ms: *ahead };
-        is_clock_off(&others.iter().map(greeting).collect::<Vec<_>>(), voters)
+        is_clock_skewed(&others.iter().map(greeting).collect::<Vec<_>>(), voters)
     }
 
     #[test]
-    fn a_clock_is_off_where_a_majority_agrees_on_another_time() {
-        assert!(is_off(&[HOUR_MS, HOUR_MS + 900], 3) && is_off(&[-HOUR_MS, -HOUR_MS], 3));
-        assert!(!is_off(&[HOUR_MS, 0], 3), "the other one's is");
-        assert!(!is_off(&[HOUR_MS], 3), "one against one");
-        assert!(!is_off(&[HOUR_MS, -HOUR_MS], 3), "somebody has to lead");
-        assert!(!is_off(&[HOUR_MS, HOUR_MS, 0, 0], 5) && is_off(&[HOUR_MS, HOUR_MS, HOUR_MS], 5));
+    fn clock_is_skewed_only_if_a_majority_agrees_on_another_time() {
+        assert!(is_skewed(&[HOUR_MS, HOUR_MS + 900], 3) && is_skewed(&[-HOUR_MS, -HOUR_MS], 3));
+        assert!(!is_skewed(&[HOUR_MS, 0], 3), "the other one's is");
+        assert!(!is_skewed(&[HOUR_MS], 3), "one against one");
+        assert!(!is_skewed(&[HOUR_MS, -HOUR_MS], 3), "somebody has to lead");
+        assert!(
+            !is_skewed(&[HOUR_MS, HOUR_MS, 0, 0], 5) && is_skewed(&[HOUR_MS, HOUR_MS, HOUR_MS], 5)
+        );
     }
 
     #[test]
-    fn a_slow_answer_makes_no_clock_look_off() {
+    fn probe_latency_is_not_counted_as_clock_skew() {
         let at = |ms: i64| Timestamp(ms * 1_000);
         let ahead =
             |now| PeerReport::new(0, at(now), (at(HOUR_MS), at(3 * HOUR_MS))).clock_ahead_ms;

@@ -26,30 +26,34 @@ use crate::raft::member_identity::MemberIdentity;
 pub(crate) struct ReplicationHandler {
     pub(crate) raft: Raft,
     pub(crate) store: Arc<RaftStore>,
-    pub(crate) own: MemberIdentity,
+    pub(crate) identity: MemberIdentity,
     pub(crate) state: watch::Receiver<Arc<ControlState>>,
-    pub(crate) contact: PeerTracker,
+    pub(crate) peers: PeerTracker,
     pub(crate) clock: Clock,
     pub(crate) keys: Arc<ControlPlaneKeys>,
     /// A random id of this process, generated at each start.
-    pub(crate) process: Vec<u8>,
+    pub(crate) process_id: Vec<u8>,
     pub(crate) data_dir: std::path::PathBuf,
 }
 
-fn failed(error: impl std::fmt::Display) -> Status {
+fn error_status(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
 impl ReplicationHandler {
     /// C6: checks that the caller is the node named in its certificate, holds the same log, and has
     /// not been removed.
-    fn check<T>(&self, request: &Request<T>, call: Option<&v1::NodeCall>) -> Result<(), Status> {
+    fn authorize_peer<T>(
+        &self,
+        request: &Request<T>,
+        call: Option<&v1::NodeCall>,
+    ) -> Result<(), Status> {
         let certificates = request.peer_certs().unwrap_or_default();
-        let subject = certificates.first().and_then(CertificateSubject::of);
-        self.check_call(subject.as_ref(), call)
+        let subject = certificates.first().and_then(CertificateSubject::from_certificate);
+        self.check_caller_identity(subject.as_ref(), call)
     }
 
-    fn check_call(
+    fn check_caller_identity(
         &self,
         subject: Option<&CertificateSubject>,
         call: Option<&v1::NodeCall>,
@@ -62,7 +66,7 @@ impl ReplicationHandler {
                 "the client certificate does not belong to node {from}"
             )));
         }
-        if *log != self.own.log || *to != self.own.id {
+        if *log != self.identity.log || *to != self.identity.id {
             return Err(Status::failed_precondition(format!(
                 "node {from} and this node have different logs: one of them was restored or belongs to another cluster; join it again as a new node"
             )));
@@ -75,17 +79,20 @@ impl ReplicationHandler {
 
     /// Stores the events of a snapshot and verifies their hash chain. They take effect only once
     /// Raft installs the snapshot.
-    async fn take(
+    async fn receive_snapshot_events(
         &self,
         mut parts: Streaming<v1::InstallPart>,
         (last, last_hash): (EventSeq, Vec<u8>),
     ) -> Result<(), Status> {
         let held = self.state.borrow().last;
-        let mut links = self.store.links(held).map_err(failed)?.unwrap_or_default();
+        let mut links = self.store.chain_links(held).map_err(error_status)?.unwrap_or_default();
         while let Some(v1::InstallPart { events, .. }) = parts.next().await.transpose()? {
             let store = Arc::clone(&self.store);
-            let put = move || store.put_stored(links, &events);
-            links = tokio::task::spawn_blocking(put).await.map_err(failed)?.map_err(failed)?;
+            let put = move || store.append_stored_events(links, &events);
+            links = tokio::task::spawn_blocking(put)
+                .await
+                .map_err(error_status)?
+                .map_err(error_status)?;
         }
         let is_whole = links.seq() == last && links.hash().0[..] == last_hash[..];
         // This node may already be past the snapshot.
@@ -105,16 +112,16 @@ impl ReplicationService for ReplicationHandler {
         &self,
         request: Request<v1::AppendRequest>,
     ) -> Result<Response<v1::AppendReply>, Status> {
-        self.check(&request, request.get_ref().call.as_ref())?;
+        self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
-        self.contact.appends(call.map_or(0, |call| call.from));
+        self.peers.record_append(call.map_or(0, |call| call.from));
         let rpc = AppendEntriesRequest {
-            vote: wire::of_vote(vote)?,
-            prev_log_id: previous.map(wire::log_id),
-            entries: wire::entries(&entries)?,
-            leader_commit: committed.map(wire::log_id),
+            vote: wire::decode_vote(vote)?,
+            prev_log_id: previous.map(wire::decode_log_id),
+            entries: wire::decode_entries(&entries)?,
+            leader_commit: committed.map(wire::decode_log_id),
         };
-        let done = self.raft.append_entries(rpc).await.map_err(failed)?;
+        let done = self.raft.append_entries(rpc).await.map_err(error_status)?;
         let (outcome, upto, vote) = match done {
             AppendEntriesResponse::Success => (Outcome::Whole, None, None),
             AppendEntriesResponse::PartialSuccess(upto) => (Outcome::Part, upto, None),
@@ -123,8 +130,8 @@ impl ReplicationService for ReplicationHandler {
         };
         Ok(Response::new(v1::AppendReply {
             outcome: outcome.into(),
-            upto: upto.map(wire::position),
-            vote: vote.as_ref().map(wire::vote),
+            upto: upto.map(wire::encode_log_id),
+            vote: vote.as_ref().map(wire::encode_vote),
         }))
     }
 
@@ -132,22 +139,22 @@ impl ReplicationService for ReplicationHandler {
         &self,
         request: Request<v1::ElectRequest>,
     ) -> Result<Response<v1::ElectReply>, Status> {
-        self.check(&request, request.get_ref().call.as_ref())?;
+        self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::ElectRequest { call: _, vote, last, handed_over, trial } = request.into_inner();
         let rpc = VoteRequest {
-            vote: wire::of_vote(vote)?,
-            last_log_id: last.map(wire::log_id),
+            vote: wire::decode_vote(vote)?,
+            last_log_id: last.map(wire::decode_log_id),
             leadership_transfer: handed_over,
         };
         let reply = match trial {
             true => self.raft.pre_vote(rpc).await,
             false => self.raft.vote(rpc).await,
         };
-        let reply = reply.map_err(failed)?;
+        let reply = reply.map_err(error_status)?;
         Ok(Response::new(v1::ElectReply {
-            vote: Some(wire::vote(&reply.vote)),
+            vote: Some(wire::encode_vote(&reply.vote)),
             granted: reply.vote_granted,
-            last: reply.last_log_id.map(wire::position),
+            last: reply.last_log_id.map(wire::encode_log_id),
         }))
     }
 
@@ -155,11 +162,11 @@ impl ReplicationService for ReplicationHandler {
         &self,
         request: Request<v1::HandOverRequest>,
     ) -> Result<Response<v1::HandOverReply>, Status> {
-        self.check(&request, request.get_ref().call.as_ref())?;
+        self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::HandOverRequest { call: _, vote, last, next } = request.into_inner();
-        let (vote, last) = (wire::of_vote(vote)?, last.map(wire::log_id));
+        let (vote, last) = (wire::decode_vote(vote)?, last.map(wire::decode_log_id));
         let asked = TransferLeaderRequest::new(vote, next, last);
-        let taken = self.raft.handle_transfer_leader(asked).await.map_err(failed)?;
+        let taken = self.raft.handle_transfer_leader(asked).await.map_err(error_status)?;
         let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(v1::HandOverReply { refused }))
     }
@@ -168,13 +175,13 @@ impl ReplicationService for ReplicationHandler {
         &self,
         request: Request<v1::EventsHeldRequest>,
     ) -> Result<Response<v1::EventsHeldReply>, Status> {
-        self.check(&request, request.get_ref().call.as_ref())?;
+        self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let state = self.state.borrow();
         let (event, hash) = (state.last.0, state.last_hash.0.to_vec());
         Ok(Response::new(v1::EventsHeldReply {
             event,
             hash,
-            process: self.process.clone(),
+            process: self.process_id.clone(),
             level: LEVEL,
             now_micros: (self.clock)().0,
             last_backup_micros: crate::marker_files::last_backup(&self.data_dir).0,
@@ -185,9 +192,11 @@ impl ReplicationService for ReplicationHandler {
         &self,
         request: Request<v1::InstallKeysRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        self.check(&request, request.get_ref().call.as_ref())?;
+        self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let keys = request.into_inner().keys;
-        staging::install(&self.keys, self.state.clone(), &keys).await.map_err(failed)?;
+        staging::install_staged_keys(&self.keys, self.state.clone(), &keys)
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(v1::Empty {}))
     }
 
@@ -196,23 +205,25 @@ impl ReplicationService for ReplicationHandler {
         request: Request<Streaming<v1::InstallPart>>,
     ) -> Result<Response<v1::InstallReply>, Status> {
         let certificates = request.peer_certs().unwrap_or_default();
-        let subject = certificates.first().and_then(CertificateSubject::of);
+        let subject = certificates.first().and_then(CertificateSubject::from_certificate);
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?;
         let first =
             first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        self.check_call(subject.as_ref(), first.call.as_ref())?;
+        self.check_caller_identity(subject.as_ref(), first.call.as_ref())?;
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
-        let (vote, last) = (wire::of_vote(vote)?, EventSeq(last_event));
-        let (last_log_id, last_membership, _) = codec::decode_applied(&position).map_err(failed)?;
-        self.take(parts, (last, last_hash)).await?;
+        let (vote, last) = (wire::decode_vote(vote)?, EventSeq(last_event));
+        let (last_log_id, last_membership, _) =
+            codec::decode_applied(&position).map_err(error_status)?;
+        self.receive_snapshot_events(parts, (last, last_hash)).await?;
         let meta = SnapshotMeta { last_log_id, last_membership };
-        let snapshot = SnapshotRef { store: Arc::clone(&self.store), last, answered };
+        let snapshot =
+            SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries: answered };
         let reply = self
             .raft
             .install_full_snapshot(vote, Snapshot { meta, snapshot })
             .await
-            .map_err(failed)?;
-        Ok(Response::new(v1::InstallReply { vote: Some(wire::vote(&reply.vote)) }))
+            .map_err(error_status)?;
+        Ok(Response::new(v1::InstallReply { vote: Some(wire::encode_vote(&reply.vote)) }))
     }
 }

@@ -80,7 +80,7 @@ impl DedupCache {
     }
 
     /// Adds the results from another node's snapshot. Unparsable input is ignored.
-    pub(super) fn add_bytes(&self, bytes: &[u8]) {
+    pub(super) fn merge_serialized(&self, bytes: &[u8]) {
         self.add(&serde_json::from_slice::<Vec<DedupEntry>>(bytes).unwrap_or_default());
     }
 }

@@ -43,11 +43,11 @@ const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
 
 type OpenraftState = openraft::RaftState<Types>;
 
-fn failed(error: impl Display) -> OpenError {
+fn open_error(error: impl Display) -> OpenError {
     OpenError::Raft(error.to_string())
 }
 
-fn settings() -> Result<openraft::Config, OpenError> {
+fn raft_config() -> Result<openraft::Config, OpenError> {
     let settings = openraft::Config {
         cluster_name: "writ".to_owned(),
         election_timeout_min: ELECTION_MS_MIN,
@@ -60,7 +60,7 @@ fn settings() -> Result<openraft::Config, OpenError> {
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
-    settings.validate().map_err(failed)
+    settings.validate().map_err(open_error)
 }
 
 /// A dedicated runtime for Raft, so that heartbeats are on time however busy the request handlers
@@ -71,7 +71,7 @@ impl RaftRuntime {
     pub(crate) fn new() -> Result<Self, OpenError> {
         let mut threads = Builder::new_multi_thread();
         threads.worker_threads(THREADS).thread_name("writ-raft").enable_all();
-        threads.build().map(|threads| Self(Some(threads))).map_err(failed)
+        threads.build().map(|threads| Self(Some(threads))).map_err(open_error)
     }
 
     /// Runs `work`, and every task that it spawns, on this runtime.
@@ -80,8 +80,8 @@ impl RaftRuntime {
         work: impl Future<Output = Result<T, OpenError>> + Send + 'static,
     ) -> Result<T, OpenError> {
         match &self.0 {
-            Some(threads) => threads.spawn(work).await.map_err(failed)?,
-            None => Err(failed("it is stopping")),
+            Some(threads) => threads.spawn(work).await.map_err(open_error)?,
+            None => Err(open_error("it is stopping")),
         }
     }
 }
@@ -108,53 +108,67 @@ pub(crate) async fn start(
             io::ErrorKind::Unsupported => OpenError::TooOld(error),
             _ => OpenError::Replay(error),
         })?;
-    let (state, prepared) = (machine.watch(), machine.prepared());
-    let (unchecked, answered) = (machine.unchecked(), machine.answered());
-    let (own, log) = (nodes.own.clone(), LogStore::new(Arc::clone(&store)));
-    let settings = Arc::new(settings()?);
+    let (state, prepared) = (machine.watch(), machine.prepared_slot());
+    let (unchecked, answered) = (machine.last_unverified(), machine.dedup_cache());
+    let (own, log) = (nodes.identity.clone(), LogStore::new(Arc::clone(&store)));
+    let settings = Arc::new(raft_config()?);
     let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);
-    let raft = raft.await.map_err(failed)?;
-    if own.began() && !raft.is_initialized().await.map_err(failed)? {
+    let raft = raft.await.map_err(open_error)?;
+    if own.is_founder() && !raft.is_initialized().await.map_err(open_error)? {
         let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
-        raft.initialize(members).await.map_err(failed)?;
+        raft.initialize(members).await.map_err(open_error)?;
     }
     let known_to_all = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
     let voters =
         |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
-    if raft.with_raft_state(voters).await.map_err(failed)? != [own.id] {
+    if raft.with_raft_state(voters).await.map_err(open_error)? != [own.id] {
         known_to_all.set(0);
     } else {
         // This is the only voter, so it need not wait for an election timeout.
-        raft.trigger().elect(false).await.map_err(failed)?;
+        raft.trigger().elect(false).await.map_err(open_error)?;
         let wait = raft.wait(Some(RECOVERY_TIMEOUT));
-        wait.current_leader(own.id, "this node leads").await.map_err(failed)?;
+        wait.current_leader(own.id, "this node leads").await.map_err(open_error)?;
         // After this, the state contains every write that was acknowledged before the restart.
-        raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(failed)?;
+        raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(open_error)?;
         // Register the current address, which joining nodes will connect to.
         let known = raft.metrics().borrow_watched().membership_config.clone();
         if !known.nodes().any(|(_, node)| node.addr == address) {
             let own = BTreeMap::from([(own.id, BasicNode { addr: address })]);
             let moved = raft.change_membership(ChangeMembers::SetNodes(own), true);
-            moved.await.map_err(failed)?;
+            moved.await.map_err(open_error)?;
         }
     }
     let contact = PeerTracker::default();
-    tokio::spawn(fast_failover::watch(raft.clone(), network.clone(), contact.clone(), LEASE));
-    tokio::spawn(peer_probes::exchange(
+    tokio::spawn(fast_failover::monitor_leader(
+        raft.clone(),
+        network.clone(),
+        contact.clone(),
+        LEASE,
+    ));
+    tokio::spawn(peer_probes::probe_peers(
         raft.clone(),
         network,
         contact.clone(),
         known_to_all.clone(),
     ));
-    Ok(RaftNode { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
+    Ok(RaftNode {
+        raft,
+        state,
+        prepared,
+        last_unverified: unchecked,
+        dedup: answered,
+        peer_level: known_to_all,
+        peers: contact,
+        store,
+    })
 }
 
 /// Takes a snapshot and purges the Raft log, so that a new node receives the whole event log as a
 /// snapshot. The Raft log alone may not be enough: after a restore it contains none of the earlier
 /// events.
-pub(crate) async fn shorten(raft: &Raft) -> Result<(), String> {
+pub(crate) async fn snapshot_and_purge(raft: &Raft) -> Result<(), String> {
     let metrics = raft.metrics().borrow_watched().clone();
     let (None, Some(last)) = (metrics.purged, metrics.last_applied) else { return Ok(()) };
     let wait = raft.wait(Some(SHORTENED_WITHIN));

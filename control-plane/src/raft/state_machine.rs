@@ -13,7 +13,7 @@ use writ_control_core::{ControlState, EventEnvelope, LEVEL};
 use writ_model::EventSeq;
 
 use super::checkpoint::StateCheckpoint;
-use super::store::{LOG, META, RaftStore, unfoldable};
+use super::store::{LOG, META, RaftStore, event_apply_error};
 use super::{
     ApplyOutcome, DedupCache, DedupEntry, EventBatch, LogId, StoredMembership, Types, codec,
 };
@@ -36,7 +36,7 @@ pub struct SnapshotRef {
     /// The last event in the snapshot.
     pub(super) last: EventSeq,
     /// The results of recent requests, as serialized by [`DedupCache`].
-    pub(super) answered: Vec<u8>,
+    pub(super) dedup_entries: Vec<u8>,
 }
 
 /// A slot for the state that the writer computed while deciding a batch, so that the state machine
@@ -63,8 +63,8 @@ pub struct EventStateMachine {
     store: Arc<RaftStore>,
     prepared: PreparedStateSlot,
     checkpoint: StateCheckpoint,
-    unchecked: EventSeq,
-    answered: DedupCache,
+    last_unverified: EventSeq,
+    dedup: DedupCache,
     applied: Option<LogId>,
     membership: StoredMembership,
     state: watch::Sender<Arc<ControlState>>,
@@ -79,36 +79,45 @@ impl EventStateMachine {
             None => (None, StoredMembership::default(), None),
         };
         // Discard the events of a snapshot transfer that was interrupted.
-        end.map_or(Ok(()), |end| store.forget_after(end))?;
+        end.map_or(Ok(()), |end| store.delete_events_after(end))?;
         let answered = DedupCache::default();
         if membership.nodes().count() > 1 {
-            answered.add(&answers(&store, applied)?);
+            answered.add(&read_dedup_entries(&store, applied)?);
         }
         let checkpoint = StateCheckpoint::new(store.path());
         let mut state =
-            checkpoint.load().and_then(|state| is_of(&store, state)).unwrap_or_else(|error| {
+            checkpoint.load().and_then(|state| validate_checkpoint(&store, state)).unwrap_or_else(|error| {
                 if error.kind() != io::ErrorKind::NotFound {
                     tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
                 }
                 ControlState::default()
             });
         let unchecked = state.last;
-        checkpoint.is_at(unchecked);
+        checkpoint.set_position(unchecked);
         loop {
             let page = store.events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
             if page.is_empty() {
                 break;
             }
             for envelope in &page {
-                state.apply(envelope).map_err(unfoldable)?;
+                state.apply(envelope).map_err(event_apply_error)?;
             }
         }
-        if checkpoint.is_due(state.last) {
-            checkpoint.make(&state);
+        if checkpoint.claim_if_due(state.last) {
+            checkpoint.write_or_warn(&state);
         }
         let (state, _) = watch::channel(Arc::new(state));
         let prepared = PreparedStateSlot::default();
-        Ok(Self { store, prepared, checkpoint, unchecked, answered, applied, membership, state })
+        Ok(Self {
+            store,
+            prepared,
+            checkpoint,
+            last_unverified: unchecked,
+            dedup: answered,
+            applied,
+            membership,
+            state,
+        })
     }
 
     /// Returns a receiver of the current state and its changes.
@@ -119,19 +128,19 @@ impl EventStateMachine {
 
     /// Returns the last event that startup skipped. [`super::check`] verifies the events up to it.
     #[must_use]
-    pub fn unchecked(&self) -> EventSeq {
-        self.unchecked
+    pub fn last_unverified(&self) -> EventSeq {
+        self.last_unverified
     }
 
     /// Returns the cache of recent request results.
     #[must_use]
-    pub fn answered(&self) -> DedupCache {
-        self.answered.clone()
+    pub fn dedup_cache(&self) -> DedupCache {
+        self.dedup.clone()
     }
 
     /// Returns the slot where the writer stores precomputed states.
     #[must_use]
-    pub fn prepared(&self) -> PreparedStateSlot {
+    pub fn prepared_slot(&self) -> PreparedStateSlot {
         self.prepared.clone()
     }
 
@@ -157,18 +166,18 @@ impl EventStateMachine {
             Some(ready) => *state = ready,
             None => {
                 let next = Arc::make_mut(state);
-                batch.events.iter().try_for_each(|e| next.apply(e)).map_err(unfoldable)?;
+                batch.events.iter().try_for_each(|e| next.apply(e)).map_err(event_apply_error)?;
             }
         }
         batch.events.iter().try_for_each(|envelope| self.store.put_event(write, envelope))?;
-        self.answered.add(&batch.answered);
+        self.dedup.add(&batch.answered);
         Ok(ApplyOutcome::Done)
     }
 
     /// Adds the applied position to `write`, with `last` as the last applied event.
     fn put_applied(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
         let bytes = codec::encode_applied(self.applied, &self.membership, Some(last));
-        write.put_cf(self.store.family(META)?, APPLIED, bytes);
+        write.put_cf(self.store.column_family(META)?, APPLIED, bytes);
         Ok(())
     }
 }
@@ -204,9 +213,9 @@ impl RaftStateMachine<Types> for EventStateMachine {
             // Not synced: events and position are one write, and the Raft log can always repeat it.
             self.store.write(write)?;
             if state.last != self.state.borrow().last {
-                if self.checkpoint.is_due(state.last) {
+                if self.checkpoint.claim_if_due(state.last) {
                     let (checkpoint, state) = (self.checkpoint.clone(), Arc::clone(&state));
-                    tokio::task::spawn_blocking(move || checkpoint.make(&state));
+                    tokio::task::spawn_blocking(move || checkpoint.write_or_warn(&state));
                 }
                 self.state.send_replace(state);
             }
@@ -223,7 +232,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
             applied: self.applied,
             membership: self.membership.clone(),
             last: self.state.borrow().last,
-            answered: self.answered.clone(),
+            dedup: self.dedup.clone(),
         }
     }
 
@@ -234,15 +243,15 @@ impl RaftStateMachine<Types> for EventStateMachine {
     ) -> io::Result<()> {
         let (before, store) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.store));
         let from = snapshot.clone();
-        let take = move || take(&store, before, &from);
+        let take = move || apply_snapshot_events(&store, before, &from);
         let state = tokio::task::spawn_blocking(take).await.map_err(io::Error::other)??;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.answered.add_bytes(&snapshot.answered);
+        self.dedup.merge_serialized(&snapshot.dedup_entries);
         // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
         self.put_applied(&mut write, state.last)?;
-        write.put_cf(self.store.family(META)?, SNAPSHOT, encode_snapshot(meta, state.last));
+        write.put_cf(self.store.column_family(META)?, SNAPSHOT, encode_snapshot(meta, state.last));
         self.store.write(write)?;
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
@@ -258,14 +267,14 @@ impl RaftStateMachine<Types> for EventStateMachine {
         let (last_log_id, last_membership, _) = codec::decode_applied(position)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let last = EventSeq(u64::from_be_bytes(*last));
-        let (store, answered) = (Arc::clone(&self.store), self.answered.to_bytes());
-        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, answered } }))
+        let (store, answered) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries: answered } }))
     }
 }
 
 /// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
 /// already there.
-fn take(
+fn apply_snapshot_events(
     store: &RaftStore,
     mut state: Arc<ControlState>,
     snapshot: &SnapshotRef,
@@ -279,7 +288,7 @@ fn take(
         }
         let mut write = WriteBatch::default();
         for envelope in page.iter().take_while(|e| e.seq <= snapshot.last) {
-            Arc::make_mut(&mut state).apply(envelope).map_err(unfoldable)?;
+            Arc::make_mut(&mut state).apply(envelope).map_err(event_apply_error)?;
             store.put_event(&mut write, envelope)?;
         }
         if !std::ptr::eq(store, &*snapshot.store) {
@@ -290,7 +299,7 @@ fn take(
 }
 
 /// Reads the request results from the newest applied entries.
-fn answers(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEntry>> {
+fn read_dedup_entries(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEntry>> {
     let Some(LogId { index: last, .. }) = applied else { return Ok(Vec::new()) };
     let mut answers = Vec::new();
     for row in store.rows(LOG, last.saturating_sub(ENTRIES_LOOKED_THROUGH))? {
@@ -306,12 +315,12 @@ fn answers(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEnt
 }
 
 /// Returns `state` if it was derived from the log in `store` and this version supports its level.
-fn is_of(store: &RaftStore, state: ControlState) -> io::Result<ControlState> {
+fn validate_checkpoint(store: &RaftStore, state: ControlState) -> io::Result<ControlState> {
     let invalid = |reason: &str| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     if state.log.level > LEVEL {
         return invalid("the checkpoint was written by a newer version");
     }
-    match store.hash(state.last)? {
+    match store.event_hash(state.last)? {
         Some(hash) if hash == state.last_hash => Ok(state),
         _ => invalid("the checkpoint belongs to a different log"),
     }
@@ -330,7 +339,7 @@ pub struct EventSnapshotBuilder {
     applied: Option<LogId>,
     membership: StoredMembership,
     last: EventSeq,
-    answered: DedupCache,
+    dedup: DedupCache,
 }
 
 impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
@@ -343,8 +352,8 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
         // The log before it may be purged once this returns.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
-        let (store, answered) = (Arc::clone(&self.store), self.answered.to_bytes());
-        let snapshot = SnapshotRef { store, last: self.last, answered };
+        let (store, answered) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        let snapshot = SnapshotRef { store, last: self.last, dedup_entries: answered };
         Ok(Snapshot { meta, snapshot })
     }
 }

@@ -86,13 +86,13 @@ impl std::fmt::Debug for RaftStore {
     }
 }
 
-pub(super) fn failed(error: rocksdb::Error) -> io::Error {
+pub(super) fn to_io_error(error: rocksdb::Error) -> io::Error {
     io::Error::other(error)
 }
 
 /// Converts an error from reading an event. The kind is `Unsupported` if the event needs a newer
 /// version.
-fn unreadable(error: EventReadError) -> io::Error {
+fn event_read_error(error: EventReadError) -> io::Error {
     match error {
         EventReadError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
         EventReadError::Damaged(_) => io::Error::other(error),
@@ -101,14 +101,14 @@ fn unreadable(error: EventReadError) -> io::Error {
 
 /// Converts an error from applying an event. The kind is `Unsupported` if the event needs a newer
 /// version.
-pub(super) fn unfoldable(error: ChainError) -> io::Error {
+pub(super) fn event_apply_error(error: ChainError) -> io::Error {
     match error {
         ChainError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
         other => io::Error::other(other),
     }
 }
 
-fn options(recovery: DBRecoveryMode) -> Options {
+fn db_options(recovery: DBRecoveryMode) -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -122,26 +122,26 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options
 }
 
-fn families() -> [ColumnFamilyDescriptor; 3] {
+fn column_families() -> [ColumnFamilyDescriptor; 3] {
     FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, Options::default()))
 }
 
 /// Opens the database, and fails rather than lose synced data. By default, RocksDB drops everything
 /// after a corrupt record.
-fn recover(path: &Path) -> Result<(DB, Options), rocksdb::Error> {
-    let strict = options(DBRecoveryMode::TolerateCorruptedTailRecords);
-    let damage = match DB::open_cf_descriptors(&strict, path, families()) {
+fn open_without_data_loss(path: &Path) -> Result<(DB, Options), rocksdb::Error> {
+    let strict = db_options(DBRecoveryMode::TolerateCorruptedTailRecords);
+    let damage = match DB::open_cf_descriptors(&strict, path, column_families()) {
         Err(error) if error.kind() == ErrorKind::Corruption => error,
         opened => return opened.map(|db| (db, strict)),
     };
     // A power failure can also leave corrupt records that were never acknowledged. A read-only open
     // checks this without changing anything.
-    let lenient = options(DBRecoveryMode::PointInTime);
-    let readable = DB::open_cf_descriptors_read_only(&lenient, path, families(), false)?;
+    let lenient = db_options(DBRecoveryMode::PointInTime);
+    let readable = DB::open_cf_descriptors_read_only(&lenient, path, column_families(), false)?;
     let upto = readable.latest_sequence_number();
     drop(readable);
-    if sync_watermark::known(path).is_some_and(|synced| synced <= upto) {
-        return DB::open_cf_descriptors(&lenient, path, families()).map(|db| (db, lenient));
+    if sync_watermark::read_watermark(path).is_some_and(|synced| synced <= upto) {
+        return DB::open_cf_descriptors(&lenient, path, column_families()).map(|db| (db, lenient));
     }
     Err(damage)
 }
@@ -150,7 +150,7 @@ impl RaftStore {
     /// Opens or creates the store at `path`.
     pub fn open(path: &Path, durability: Durability) -> Result<Self, StoreError> {
         let damaged = |reason| StoreError::Damaged { path: path.to_owned(), reason };
-        let (db, options) = recover(path).map_err(|error| {
+        let (db, options) = open_without_data_loss(path).map_err(|error| {
             let kind = error.kind();
             let reason = error.into_string();
             match kind {
@@ -160,7 +160,8 @@ impl RaftStore {
             }
         })?;
         let found = db.latest_sequence_number();
-        if let Some(synced) = sync_watermark::known(path).filter(|synced| *synced > found) {
+        if let Some(synced) = sync_watermark::read_watermark(path).filter(|synced| *synced > found)
+        {
             return Err(damaged(format!(
                 "it ends at write {found}, but {synced} writes were synced"
             )));
@@ -175,13 +176,13 @@ impl RaftStore {
     /// Returns a receiver whose sender is dropped once the database is closed and its lock is
     /// released.
     #[must_use]
-    pub fn closed(&self) -> watch::Receiver<()> {
+    pub fn watch_closed(&self) -> watch::Receiver<()> {
         self.closed.subscribe()
     }
 
     /// Returns RocksDB's count of write-ahead log syncs.
     #[must_use]
-    pub fn syncs(&self) -> u64 {
+    pub fn sync_count(&self) -> u64 {
         self.options.get_ticker_count(rocksdb::statistics::Ticker::WalFileSynced)
     }
 
@@ -190,31 +191,31 @@ impl RaftStore {
         match self.durability {
             Durability::Synced => {
                 let upto = self.db.latest_sequence_number();
-                self.db.flush_wal(true).map_err(failed)?;
+                self.db.flush_wal(true).map_err(to_io_error)?;
                 self.synced.advance(upto)
             }
             Durability::Lost => Ok(()),
         }
     }
 
-    pub(super) fn family(&self, name: &'static str) -> io::Result<&ColumnFamily> {
+    pub(super) fn column_family(&self, name: &'static str) -> io::Result<&ColumnFamily> {
         self.db.cf_handle(name).ok_or_else(|| io::Error::other(format!("no column family {name}")))
     }
 
     pub(super) fn write(&self, batch: WriteBatch) -> io::Result<()> {
-        self.db.write(batch).map_err(failed)
+        self.db.write(batch).map_err(to_io_error)
     }
 
     pub(super) fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf(self.family(META)?, key).map_err(failed)
+        self.db.get_cf(self.column_family(META)?, key).map_err(to_io_error)
     }
 
     pub(super) fn put_meta(&self, key: &str, value: &[u8]) -> io::Result<()> {
-        self.db.put_cf(self.family(META)?, key, value).map_err(failed)
+        self.db.put_cf(self.column_family(META)?, key, value).map_err(to_io_error)
     }
 
     pub(super) fn delete_meta(&self, key: &str) -> io::Result<()> {
-        self.db.delete_cf(self.family(META)?, key).map_err(failed)
+        self.db.delete_cf(self.column_family(META)?, key).map_err(to_io_error)
     }
 
     /// Iterates over the rows of `family` in order, starting at key `from`.
@@ -225,50 +226,54 @@ impl RaftStore {
     ) -> io::Result<impl Iterator<Item = io::Result<(u64, Box<[u8]>)>> + '_> {
         let start = from.to_be_bytes();
         let mode = IteratorMode::From(&start, Direction::Forward);
-        let rows = self.db.iterator_cf(self.family(family)?, mode);
+        let rows = self.db.iterator_cf(self.column_family(family)?, mode);
         Ok(rows.map(|row| {
-            let (key, value) = row.map_err(failed)?;
-            Ok((number(&key)?, value))
+            let (key, value) = row.map_err(to_io_error)?;
+            Ok((decode_key(&key)?, value))
         }))
     }
 
     /// Returns the last row of `family`.
     pub(super) fn last_row(&self, family: &'static str) -> io::Result<Option<(u64, Box<[u8]>)>> {
-        let mut rows = self.db.iterator_cf(self.family(family)?, IteratorMode::End);
+        let mut rows = self.db.iterator_cf(self.column_family(family)?, IteratorMode::End);
         let Some(row) = rows.next() else { return Ok(None) };
-        let (key, value) = row.map_err(failed)?;
-        Ok(Some((number(&key)?, value)))
+        let (key, value) = row.map_err(to_io_error)?;
+        Ok(Some((decode_key(&key)?, value)))
     }
 
     /// Returns the shipping position, in the shipper's own encoding.
-    pub fn shipped(&self) -> io::Result<Option<Vec<u8>>> {
+    pub fn shipping_position(&self) -> io::Result<Option<Vec<u8>>> {
         self.meta(SHIPPED)
     }
 
     /// Stores the shipping position. It is not synced, because a lost position can be recomputed.
-    pub fn keep_shipped(&self, position: &[u8]) -> io::Result<()> {
+    pub fn save_shipping_position(&self, position: &[u8]) -> io::Result<()> {
         self.put_meta(SHIPPED, position)
     }
 
     /// Returns the serialized identity of the node that owns this store.
-    pub(crate) fn member(&self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn member_identity(&self) -> io::Result<Option<Vec<u8>>> {
         self.meta(MEMBER)
     }
 
     /// Durably stores the node's serialized identity.
-    pub(crate) fn keep_member(&self, member: &[u8]) -> io::Result<()> {
+    pub(crate) fn save_member_identity(&self, member: &[u8]) -> io::Result<()> {
         self.put_meta(MEMBER, member)?;
         self.sync()
     }
 
     /// Deletes the events after `last`, which remain from an incomplete snapshot transfer.
-    pub(super) fn forget_after(&self, last: EventSeq) -> io::Result<()> {
+    pub(super) fn delete_events_after(&self, last: EventSeq) -> io::Result<()> {
         if self.last_row(EVENTS)?.is_none_or(|(found, _)| found <= last.0) {
             return Ok(());
         }
         let mut batch = WriteBatch::default();
         let from = last.0.saturating_add(1);
-        batch.delete_range_cf(self.family(EVENTS)?, from.to_be_bytes(), u64::MAX.to_be_bytes());
+        batch.delete_range_cf(
+            self.column_family(EVENTS)?,
+            from.to_be_bytes(),
+            u64::MAX.to_be_bytes(),
+        );
         self.write(batch)
     }
 
@@ -277,19 +282,22 @@ impl RaftStore {
     }
 
     /// Returns the hash stored in event `seq`, or `None` if there is no such event.
-    pub(crate) fn hash(&self, seq: EventSeq) -> io::Result<Option<EventHash>> {
-        Ok(self.links(seq)?.map(|links| links.hash()))
+    pub(crate) fn event_hash(&self, seq: EventSeq) -> io::Result<Option<EventHash>> {
+        Ok(self.chain_links(seq)?.map(|links| links.hash()))
     }
 
     /// Returns the position of event `seq` in the hash chain, or `None` if there is no such event.
-    pub(crate) fn links(&self, seq: EventSeq) -> io::Result<Option<ChainLinks>> {
-        let row = self.db.get_cf(self.family(EVENTS)?, seq.0.to_be_bytes()).map_err(failed)?;
+    pub(crate) fn chain_links(&self, seq: EventSeq) -> io::Result<Option<ChainLinks>> {
+        let row = self
+            .db
+            .get_cf(self.column_family(EVENTS)?, seq.0.to_be_bytes())
+            .map_err(to_io_error)?;
         row.map(|text| ChainLinks::read(&text).map_err(io::Error::other)).transpose()
     }
 
     /// Verifies that up to `limit` events after `checked` are intact and correctly chained. Returns
     /// the last verified position, which is `checked` itself if no events remain up to `end`.
-    pub fn check(
+    pub fn verify_chain(
         &self,
         checked: ChainLinks,
         end: EventSeq,
@@ -309,13 +317,13 @@ impl RaftStore {
         envelope: &EventEnvelope,
     ) -> io::Result<()> {
         let key = envelope.seq.0.to_be_bytes();
-        batch.put_cf(self.family(EVENTS)?, key, envelope.stored());
+        batch.put_cf(self.column_family(EVENTS)?, key, envelope.stored());
         Ok(())
     }
 
     /// Returns the events after `after` and up to `end`, in order and in their stored form. Stops
     /// once `bytes_max` bytes are reached. The result is empty only if there are no such events.
-    pub(crate) fn stored(
+    pub(crate) fn stored_events(
         &self,
         after: EventSeq,
         end: EventSeq,
@@ -335,12 +343,16 @@ impl RaftStore {
 
     /// Verifies and appends events copied from another store, which must follow `last`. Returns the
     /// chain position of the final event. Does not sync.
-    pub(crate) fn put_stored(&self, last: ChainLinks, events: &[String]) -> io::Result<ChainLinks> {
+    pub(crate) fn append_stored_events(
+        &self,
+        last: ChainLinks,
+        events: &[String],
+    ) -> io::Result<ChainLinks> {
         let mut batch = WriteBatch::default();
         let last = events.iter().try_fold(last, |last, text| {
             let links = ChainLinks::read(text.as_bytes()).map_err(io::Error::other)?;
             let links = links.follow(&last).map_err(io::Error::other)?;
-            batch.put_cf(self.family(EVENTS)?, links.seq().0.to_be_bytes(), text);
+            batch.put_cf(self.column_family(EVENTS)?, links.seq().0.to_be_bytes(), text);
             Ok::<_, io::Error>(links)
         })?;
         self.write(batch)?;
@@ -359,7 +371,7 @@ impl RaftStore {
                 // Return the earlier events first: one of them may name the version that is
                 // required.
                 Err(_) if !page.is_empty() => break,
-                Err(error) => return Err(unreadable(error)),
+                Err(error) => return Err(event_read_error(error)),
             }
             if bytes >= PAGE_BYTES_MAX {
                 break;
@@ -369,6 +381,6 @@ impl RaftStore {
     }
 }
 
-fn number(key: &[u8]) -> io::Result<u64> {
+fn decode_key(key: &[u8]) -> io::Result<u64> {
     key.try_into().map(u64::from_be_bytes).map_err(io::Error::other)
 }

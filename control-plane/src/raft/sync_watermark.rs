@@ -33,7 +33,7 @@ fn decode(bytes: &[u8]) -> Option<u64> {
 
 /// Returns the recorded sequence number, or `None` if an earlier version wrote the store or the
 /// file was lost.
-pub(super) fn known(store: &Path) -> Option<u64> {
+pub(super) fn read_watermark(store: &Path) -> Option<u64> {
     decode(&std::fs::read(store.join(FILE)).ok()?)
 }
 
@@ -41,7 +41,7 @@ impl SyncWatermark {
     pub(super) fn open(store: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).open(store.join(FILE))?;
-        Ok(Self { file, upto: Mutex::new(known(store).unwrap_or(0)) })
+        Ok(Self { file, upto: Mutex::new(read_watermark(store).unwrap_or(0)) })
     }
 
     /// Records that all writes up to `upto` are durable, before they are acknowledged. The file

@@ -57,7 +57,7 @@ async fn append(log: &mut LogStore, index: u64) {
     acknowledged.await.expect("answered").expect("acknowledged");
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     for file in std::fs::read_dir(from).expect("readable") {
         let file = file.expect("a file");
         if file.file_name() != "LOCK" {
@@ -72,7 +72,7 @@ async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), durability).expect("opened"));
     let mut log = LogStore::new(Arc::clone(&store));
-    let syncs_before = store.syncs();
+    let syncs_before = store.sync_count();
     let mut lost = 0;
     for index in 0..5 {
         let vote = openraft::Vote {
@@ -82,39 +82,39 @@ async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
         log.save_vote(&vote).await.expect("saved");
         append(&mut log, index).await;
         let after = tempfile::tempdir().expect("a directory");
-        copy(dir.path(), after.path());
+        copy_dir(dir.path(), after.path());
         let found = Arc::new(RaftStore::open(after.path(), Durability::Synced).expect("opened"));
         let mut found = LogStore::new(found);
         let entries = found.try_get_log_entries(..).await.expect("read");
         lost += usize::from(entries.last().map(|e| e.log_id.index) != Some(index));
         lost += usize::from(found.read_vote().await.expect("read") != Some(vote));
     }
-    (lost, store.syncs() - syncs_before)
+    (lost, store.sync_count() - syncs_before)
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_survives_a_power_failure() {
+async fn acknowledged_entries_and_votes_survive_a_power_failure() {
     let (lost, syncs) = lost_after_power_failure(Durability::Synced).await;
     assert_eq!(lost, 0);
     assert!(syncs >= 10, "each vote and each append waits for an fsync: {syncs}");
 }
 
 #[tokio::test]
-async fn a_store_that_does_not_sync_is_found_out() {
+async fn store_without_fsync_loses_writes_in_the_simulated_power_failure() {
     let (lost, syncs) = lost_after_power_failure(Durability::Lost).await;
     assert_eq!(lost, 10, "the copy holds only what was flushed");
     assert_eq!(syncs, 0);
 }
 
 /// Returns a closed store with five acknowledged entries, and the path of its write-ahead log.
-async fn closed() -> (tempfile::TempDir, PathBuf) {
+async fn closed_store() -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let mut log = LogStore::new(Arc::clone(&store));
     for index in 0..5 {
         append(&mut log, index).await;
     }
-    let mut closed = store.closed();
+    let mut closed = store.watch_closed();
     drop((store, log));
     while closed.changed().await.is_ok() {}
     let files = std::fs::read_dir(dir.path()).expect("readable").map(|f| f.expect("a file").path());
@@ -123,14 +123,14 @@ async fn closed() -> (tempfile::TempDir, PathBuf) {
     (dir, newest)
 }
 
-fn entries(db: &rocksdb::DB) -> usize {
+fn count_entries(db: &rocksdb::DB) -> usize {
     let family = db.cf_handle(super::store::LOG).expect("the log");
     db.iterator_cf(family, rocksdb::IteratorMode::Start).count()
 }
 
 #[tokio::test]
-async fn damage_in_what_was_acknowledged_is_not_passed_over() {
-    let (dir, log) = closed().await;
+async fn store_refuses_to_open_if_acknowledged_writes_are_corrupt() {
+    let (dir, log) = closed_store().await;
     let whole = std::fs::read(&log).expect("read");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
@@ -144,7 +144,7 @@ async fn damage_in_what_was_acknowledged_is_not_passed_over() {
             families,
             false,
         );
-        assert!(entries(&silent.expect("control: it opens")) < 5);
+        assert!(count_entries(&silent.expect("control: it opens")) < 5);
         let refused = RaftStore::open(dir.path(), Durability::Synced).map(drop);
         assert!(matches!(refused, Err(super::StoreError::Damaged { .. })), "{refused:?}");
     }
@@ -152,8 +152,8 @@ async fn damage_in_what_was_acknowledged_is_not_passed_over() {
 
 /// A power failure can leave a torn write that was never acknowledged.
 #[tokio::test]
-async fn a_torn_end_that_nobody_was_told_of_stops_nothing() {
-    let (dir, log) = closed().await;
+async fn store_opens_despite_a_torn_unacknowledged_write() {
+    let (dir, log) = closed_store().await;
     let mut torn = std::fs::read(&log).expect("read");
     // A whole record with another checksum, then the beginning of one.
     torn.extend([1, 2, 3, 4, 4, 0, 1, 9, 9, 9, 9, 1, 2]);
@@ -166,16 +166,17 @@ async fn a_torn_end_that_nobody_was_told_of_stops_nothing() {
 /// Returns the network of a node without peers.
 fn network(dir: &Path) -> PeerNetwork {
     let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::standard();
-    let keys = ControlPlaneKeys::load_or_make(&dir.join("keys"), clock(), &random).expect("keys");
+    let keys =
+        ControlPlaneKeys::load_or_generate(&dir.join("keys"), clock(), &random).expect("keys");
     let own = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
-    PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, own })
+    PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, identity: own })
 }
 
-async fn node(dir: &Path) -> RaftNode {
+async fn start_node(dir: &Path) -> RaftNode {
     let store = Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"));
     let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
-    let (state, prepared) = (machine.watch(), machine.prepared());
-    let (unchecked, answered) = (machine.unchecked(), machine.answered());
+    let (state, prepared) = (machine.watch(), machine.prepared_slot());
+    let (unchecked, answered) = (machine.last_unverified(), machine.dedup_cache());
     let settings = openraft::Config { max_in_snapshot_log_to_keep: 0, ..Default::default() };
     let settings = Arc::new(settings.validate().expect("valid"));
     let log = LogStore::new(Arc::clone(&store));
@@ -188,10 +189,19 @@ async fn node(dir: &Path) -> RaftNode {
     wait.current_leader(1, "leads").await.expect("a leader");
     raft.ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex).await.expect("caught up");
     let (known_to_all, contact) = (PeerFeatureLevel::default(), super::PeerTracker::default());
-    RaftNode { raft, state, prepared, unchecked, answered, known_to_all, contact, store }
+    RaftNode {
+        raft,
+        state,
+        prepared,
+        last_unverified: unchecked,
+        dedup: answered,
+        peer_level: known_to_all,
+        peers: contact,
+        store,
+    }
 }
 
-fn group(state: &ControlState, name: &str) -> EventBatch {
+fn add_group_batch(state: &ControlState, name: &str) -> EventBatch {
     let event = Event::GroupAdded { name: name.parse().expect("id") };
     let submission = Submission {
         actor: ActorName::System,
@@ -203,17 +213,17 @@ fn group(state: &ControlState, name: &str) -> EventBatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purged_log_still_gives_the_state_and_a_late_batch_does_not() {
+async fn state_survives_a_raft_log_purge_and_a_stale_batch_is_superseded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let RaftNode { raft, state, store, .. } = node(dir.path()).await;
+    let RaftNode { raft, state, store, .. } = start_node(dir.path()).await;
     drop(store);
     let start = Arc::clone(&state.borrow());
     for name in ["a", "b", "c"] {
-        let batch = group(&Arc::clone(&state.borrow()), name);
+        let batch = add_group_batch(&Arc::clone(&state.borrow()), name);
         assert_eq!(raft.client_write(batch).await.expect("written").data, ApplyOutcome::Done);
     }
     // Decided on a state that is past: not a fact.
-    let late = raft.client_write(group(&start, "d")).await.expect("written");
+    let late = raft.client_write(add_group_batch(&start, "d")).await.expect("written");
     assert_eq!(late.data, ApplyOutcome::Superseded);
     let before = Arc::clone(&state.borrow());
     assert_eq!(before.groups.len(), 3);
@@ -233,15 +243,15 @@ async fn a_purged_log_still_gives_the_state_and_a_late_batch_does_not() {
     let left = reopened.expect("opened");
     assert_eq!(left.rows(super::store::LOG, 0).expect("read").count(), 0, "the Raft log is gone");
     drop(left);
-    let RaftNode { raft, state, .. } = node(dir.path()).await;
+    let RaftNode { raft, state, .. } = start_node(dir.path()).await;
     assert_eq!(*state.borrow(), before);
-    let more = group(&before, "e");
+    let more = add_group_batch(&before, "e");
     assert_eq!(raft.client_write(more).await.expect("written").data, ApplyOutcome::Done);
     raft.shutdown().await.expect("stopped");
 }
 
 #[tokio::test]
-async fn a_store_has_one_owner() {
+async fn store_cannot_be_opened_twice() {
     let dir = tempfile::tempdir().expect("a directory");
     let _first = RaftStore::open(dir.path(), Durability::Synced).expect("opened");
     let second = RaftStore::open(dir.path(), Durability::Synced);
@@ -249,7 +259,7 @@ async fn a_store_has_one_owner() {
 }
 
 #[tokio::test]
-async fn a_page_of_large_events_ends_early() {
+async fn event_pages_are_limited_by_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = RaftStore::open(dir.path(), Durability::Synced).expect("opened");
     let files = |name: &str| {
@@ -277,7 +287,7 @@ async fn a_page_of_large_events_ends_early() {
 }
 
 #[tokio::test]
-async fn a_newer_log_waits_for_a_newer_version() {
+async fn log_with_a_newer_level_fails_to_open_and_names_the_required_version() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let submission = Submission {
@@ -300,7 +310,7 @@ async fn a_newer_log_waits_for_a_newer_version() {
     assert!(refused.to_string().contains("Writ 7.1"), "{refused}");
 }
 
-fn leads(node: RaftNode) -> LeaderHandle {
+fn start_leader(node: RaftNode) -> LeaderHandle {
     let clock = || Timestamp(1_800_000_000_000_000);
     LeaderHandle::start(node, Arc::new(clock), Arc::new(|_| Ok(())))
 }
@@ -319,9 +329,9 @@ fn person(name: &str, groups: &[&str]) -> Principal {
 
 /// Runs on one thread, so that all commands are queued before the first is decided.
 #[tokio::test]
-async fn commands_that_wait_share_an_entry() {
+async fn queued_commands_are_batched_into_one_raft_entry() {
     let dir = tempfile::tempdir().expect("a directory");
-    let leader = leads(node(dir.path()).await);
+    let leader = start_leader(start_node(dir.path()).await);
     let token_key = TokenKey { id: "t".into(), ed25519_public: vec![1; 32] };
     let admin = person("admin", &["admins"]);
     let first = Command::Bootstrap { cluster: "c".into(), admin: admin.clone(), token_key };
@@ -362,11 +372,11 @@ async fn commands_that_wait_share_an_entry() {
 
 /// A node of an earlier version stops at an event that it does not know.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so() {
+async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = node(dir.path()).await;
-    let known_to_all = node.known_to_all.clone();
-    let leader = leads(node);
+    let node = start_node(dir.path()).await;
+    let known_to_all = node.peer_level.clone();
+    let leader = start_leader(node);
     let token_key = TokenKey { id: "t".into(), ed25519_public: vec![1; 32] };
     let admin = person("admin", &["admins"]);
     let first = Command::Bootstrap { cluster: "c".into(), admin, token_key };
@@ -396,7 +406,7 @@ async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so(
 }
 
 /// Writes enough events to trigger a checkpoint. They change only the state's position in the log.
-fn long_log(store: &RaftStore) -> EventSeq {
+fn write_many_events(store: &RaftStore) -> EventSeq {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
@@ -411,14 +421,14 @@ fn long_log(store: &RaftStore) -> EventSeq {
 }
 
 #[tokio::test]
-async fn a_start_reads_what_came_after_the_checkpoint() {
+async fn startup_uses_a_valid_checkpoint_and_otherwise_replays_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
-    let end = long_log(&store);
+    let end = write_many_events(&store);
     let open = || {
         let machine = EventStateMachine::open(Arc::clone(&store)).expect("opened");
         let state = Arc::clone(&machine.watch().borrow());
-        (machine.unchecked(), state)
+        (machine.last_unverified(), state)
     };
     let (unchecked, first) = open();
     assert_eq!((unchecked, first.last), (EventSeq(0), end), "all of it, the first time");
@@ -444,28 +454,29 @@ async fn a_start_reads_what_came_after_the_checkpoint() {
         ControlState { log: newer, ..(*first).clone() },
         ControlState { last_hash: EventHash([1; 32]), ..(*first).clone() },
     ] {
-        StateCheckpoint::new(dir.path()).make(&other);
+        StateCheckpoint::new(dir.path()).write_or_warn(&other);
         assert_eq!(open(), (EventSeq(0), Arc::clone(&first)));
     }
 }
 
 #[tokio::test]
-async fn what_a_start_did_not_read_is_looked_through() {
+async fn background_chain_verification_detects_a_tampered_event() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
-    let end = long_log(&store);
-    super::check(Arc::clone(&store), end).await.expect("control: nobody touched it");
+    let end = write_many_events(&store);
+    super::verify_hash_chain(Arc::clone(&store), end).await.expect("control: nobody touched it");
     let row = store.events(EventSeq(5_000), 1).expect("read").remove(0);
     let altered = row.stored().replacen("user:dana", "user:dora", 1);
     let mut write = rocksdb::WriteBatch::default();
     let altered = EventEnvelope::read(&altered).expect("an event");
     store.put_event(&mut write, &altered).expect("put");
     store.write(write).expect("written");
-    let found = super::check(Arc::clone(&store), end).await.expect_err("it is another text");
+    let found =
+        super::verify_hash_chain(Arc::clone(&store), end).await.expect_err("it is another text");
     assert!(found.to_string().contains("5000"), "{found}");
 }
 
-fn kept(dir: &Path) -> Arc<RaftStore> {
+fn open_store(dir: &Path) -> Arc<RaftStore> {
     Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"))
 }
 
@@ -475,7 +486,7 @@ async fn snapshot(store: &Arc<RaftStore>) -> super::state_machine::Snapshot {
     let mut state = ControlState::default();
     let mut write = rocksdb::WriteBatch::default();
     for name in ["a", "b", "c"] {
-        for envelope in group(&state, name).events {
+        for envelope in add_group_batch(&state, name).events {
             state.apply(&envelope).expect("it follows");
             store.put_event(&mut write, &envelope).expect("put");
         }
@@ -488,15 +499,19 @@ async fn snapshot(store: &Arc<RaftStore>) -> super::state_machine::Snapshot {
 }
 
 #[tokio::test]
-async fn a_log_that_was_not_sent_whole_is_not_in_force() {
+async fn partially_received_snapshot_is_discarded_on_restart() {
     let (there, here) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("another"));
-    let whole = snapshot(&kept(there.path())).await;
-    let store = kept(here.path());
+    let whole = snapshot(&open_store(there.path())).await;
+    let store = open_store(here.path());
     let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
     // As after the first entry of a node that is new.
-    machine.install_snapshot(&Default::default(), empty(&store)).await.expect("nothing yet");
-    let events = whole.snapshot.store.stored(EventSeq(0), EventSeq(2), usize::MAX).expect("read");
-    store.put_stored(Default::default(), &events).expect("put");
+    machine
+        .install_snapshot(&Default::default(), empty_snapshot(&store))
+        .await
+        .expect("nothing yet");
+    let events =
+        whole.snapshot.store.stored_events(EventSeq(0), EventSeq(2), usize::MAX).expect("read");
+    store.append_stored_events(Default::default(), &events).expect("put");
     drop(machine);
     // It was stopped there.
     let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
@@ -510,6 +525,6 @@ async fn a_log_that_was_not_sent_whole_is_not_in_force() {
     assert_eq!(*machine.watch().borrow(), state, "and after a start");
 }
 
-fn empty(store: &Arc<RaftStore>) -> super::SnapshotRef {
-    super::SnapshotRef { store: Arc::clone(store), last: EventSeq(0), answered: Vec::new() }
+fn empty_snapshot(store: &Arc<RaftStore>) -> super::SnapshotRef {
+    super::SnapshotRef { store: Arc::clone(store), last: EventSeq(0), dedup_entries: Vec::new() }
 }

@@ -37,7 +37,7 @@ fn vote(id: &str, approve: bool) -> Command {
     })
 }
 
-async fn next(stream: &mut Streaming<v1::Approval>) -> (ApprovalStatus, v1::Approval) {
+async fn next_status(stream: &mut Streaming<v1::Approval>) -> (ApprovalStatus, v1::Approval) {
     let next = tokio::time::timeout(PATIENCE, stream.message()).await.expect("in time");
     let approval = next.expect("no error").expect("one more");
     (approval.status(), approval)
@@ -46,7 +46,7 @@ async fn next(stream: &mut Streaming<v1::Approval>) -> (ApprovalStatus, v1::Appr
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut dana = world.person("user:dana", &["dba"], "").await;
     let mut agent = world.person("agent:copilot", &["dba"], "user:dana").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
@@ -59,10 +59,10 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     let again = client.request_approval(asked()).await.expect("asked").into_inner();
     assert_eq!(ticket, again, "asking twice makes one request");
     let id = ticket.id;
-    assert_eq!(next(&mut watching).await.1.id, id);
+    assert_eq!(next_status(&mut watching).await.1.id, id);
     let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: String::new() };
     let mut state = client.watch_approval(watch).await.expect("watching").into_inner();
-    let (status, shown) = next(&mut state).await;
+    let (status, shown) = next_status(&mut state).await;
     assert_eq!(status, ApprovalStatus::Pending);
     assert_eq!(shown.request.expect("a request").rows_estimate, Some(1_234.0));
     for (who, client) in [("dana", &mut dana), ("agent", &mut agent), ("eve", &mut eve)] {
@@ -73,7 +73,7 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     assert_eq!(eve.show_approval(show()).await.expect_err("hidden").code(), Code::NotFound);
     dana.show_approval(show()).await.expect("shown to whom it is about");
     submit(&mut ben, vote(&id, true)).await.expect("approved");
-    assert_eq!(next(&mut state).await.0, ApprovalStatus::Granted);
+    assert_eq!(next_status(&mut state).await.0, ApprovalStatus::Granted);
     let using = |digest: u8, epoch| v1::UseGrantRequest {
         id: id.clone(),
         binding_digest: vec![digest; 32],
@@ -91,11 +91,11 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     assert_eq!(used.approvers, ["user:ben"]);
     let twice = client.use_grant(using(3, 7)).await.expect_err("used up");
     assert_eq!(twice.code(), Code::FailedPrecondition, "{twice}");
-    assert_eq!(next(&mut state).await.0, ApprovalStatus::Used);
+    assert_eq!(next_status(&mut state).await.0, ApprovalStatus::Used);
     // Revoking reaches the edge while the statement runs.
     let revoke = v1::RevokeApproval { id: id.clone(), reason: "wrong table".into() };
     submit(&mut ben, Command::RevokeApproval(revoke)).await.expect("revoked");
-    let (status, ended) = next(&mut state).await;
+    let (status, ended) = next_status(&mut state).await;
     assert_eq!(status, ApprovalStatus::Revoked);
     assert_eq!(ended.ended_reason, "by user:ben: wrong table", "its edge says that it was revoked");
     assert!(state.message().await.expect("no error").is_none(), "nothing follows an end");
@@ -106,9 +106,9 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_ends_by_denial_by_time_and_by_the_client() {
+async fn edge_sees_a_request_end_as_denied_expired_or_cancelled() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
     let edge = world.edge("edge-1").await;
@@ -134,7 +134,7 @@ async fn a_request_ends_by_denial_by_time_and_by_the_client() {
         }
         let mut last = ApprovalStatus::Pending;
         while last == ApprovalStatus::Pending {
-            last = next(&mut state).await.0;
+            last = next_status(&mut state).await.0;
         }
         ended.push(last);
     }
@@ -142,7 +142,7 @@ async fn a_request_ends_by_denial_by_time_and_by_the_client() {
 }
 
 /// Returns the request of session `n` of a connection pool.
-fn pooled(n: u8) -> v1::ApprovalRequest {
+fn pool_request(n: u8) -> v1::ApprovalRequest {
     v1::ApprovalRequest {
         session: format!("s-{n}"),
         binding_digest: vec![n; 32],
@@ -152,9 +152,9 @@ fn pooled(n: u8) -> v1::ApprovalRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than_they_saw() {
+async fn sessions_of_two_edges_join_one_request_and_a_vote_covers_only_its_count() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
     let (one, two) = (world.edge("edge-1").await, world.edge("edge-2").await);
@@ -162,14 +162,14 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
     let mut states = Vec::new();
     let mut first = String::new();
     for (n, client) in (1..).zip(&mut clients) {
-        let id = client.request_approval(pooled(n)).await.expect("asked").into_inner().id;
+        let id = client.request_approval(pool_request(n)).await.expect("asked").into_inner().id;
         if n == 1 {
             first.clone_from(&id);
         }
         assert_eq!(id, first, "one request");
         let watch = v1::WatchApprovalRequest { id, idempotency_key: format!("st-{n}") };
         let mut state = client.watch_approval(watch).await.expect("watching").into_inner();
-        assert_eq!(next(&mut state).await.0, ApprovalStatus::Pending);
+        assert_eq!(next_status(&mut state).await.0, ApprovalStatus::Pending);
         states.push(state);
     }
     let listed = ben.list_approvals(v1::ListApprovalsRequest::default()).await.expect("list");
@@ -183,9 +183,9 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
     submit(&mut ben, Command::VoteApproval(saw_two)).await.expect("approved");
     let mut third = states.pop().expect("a stream");
     for state in &mut states {
-        assert_eq!(next(state).await.0, ApprovalStatus::Granted);
+        assert_eq!(next_status(state).await.0, ApprovalStatus::Granted);
     }
-    let (status, moved) = next(&mut third).await;
+    let (status, moved) = next_status(&mut third).await;
     assert_eq!((status, moved.id != first), (ApprovalStatus::Pending, true), "waits elsewhere");
     let uses = |id: &str, n: u8, key: u8| v1::UseGrantRequest {
         id: id.to_owned(),
@@ -202,13 +202,13 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
     on_two.use_grant(uses(&first, 2, 2)).await.expect("used");
     on_two.use_grant(uses(&first, 2, 2)).await.expect_err("used up");
     for state in &mut states {
-        assert_eq!(next(state).await.0, ApprovalStatus::Used);
+        assert_eq!(next_status(state).await.0, ApprovalStatus::Used);
     }
     let revoke = v1::RevokeApproval { id: first.clone(), reason: "wrong table".into() };
     submit(&mut ben, Command::RevokeApproval(revoke)).await.expect("revoked");
     for state in &mut states {
         assert_eq!(
-            next(state).await.0,
+            next_status(state).await.0,
             ApprovalStatus::Revoked,
             "all that run under it hear of it"
         );
@@ -221,9 +221,9 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
 /// Any requester can create many requests. Listing their full SQL once exhausted the control
 /// plane's memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_has_the_beginning_of_a_statement_and_show_all_of_it() {
+async fn list_truncates_the_statement_and_show_returns_it_in_full() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
     let text = format!("DELETE FROM orders -- {}", "ü".repeat(20_000));

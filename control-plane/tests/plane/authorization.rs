@@ -69,7 +69,7 @@ fn the_table_lists_each_method_and_command_once() {
 }
 
 /// Sends a message that cannot be decoded, so that an admitted call has no effect.
-async fn call(mut channel: Channel, token: &str, path: &str) -> Code {
+async fn call_with_garbage(mut channel: Channel, token: &str, path: &str) -> Code {
     let mut request = http::Request::post(path).header("content-type", "application/grpc");
     if !token.is_empty() {
         request = request.header("authorization", format!("Bearer {token}"));
@@ -80,10 +80,10 @@ async fn call(mut channel: Channel, token: &str, path: &str) -> Code {
     Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code())
 }
 
-async fn check(role: &str, (channel, token): (Channel, &str), expected: &[&str]) {
+async fn assert_allowed_methods(role: &str, (channel, token): (Channel, &str), expected: &[&str]) {
     let mut admitted = BTreeSet::new();
     for operation in OPERATIONS {
-        match call(channel.clone(), token, &operation.path()).await {
+        match call_with_garbage(channel.clone(), token, &operation.path()).await {
             Code::Unauthenticated | Code::PermissionDenied => {}
             Code::Internal | Code::Ok => drop(admitted.insert(operation.method)),
             other => panic!("{role}, {}: {other}", operation.method),
@@ -95,16 +95,16 @@ async fn check(role: &str, (channel, token): (Channel, &str), expected: &[&str])
     for path in
         ["/writ.v1.AdminService/New", "/writ.v1.EdgeService/WhoAmI", "/writ.v1.NewService/LogIn"]
     {
-        assert_eq!(call(channel.clone(), token, path).await, Code::Unimplemented);
+        assert_eq!(call_with_garbage(channel.clone(), token, path).await, Code::Unimplemented);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_can_call_only_its_own_methods() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let bearer = async |role, token: &str, expected: &[&str]| {
-        check(role, (world.channel(), token), expected).await
+        assert_allowed_methods(role, (world.channel(), token), expected).await
     };
     bearer("nobody", "", &[]).await;
     bearer("a forged token", &format!("{}A", world.admin_token()), &[]).await;
@@ -142,10 +142,10 @@ async fn each_role_can_call_only_its_own_methods() {
     for (name, kind, expected) in
         [("edge-1", v1::NodeKind::Edge, EDGE), ("lake-1", v1::NodeKind::Lake, "Subscribe")]
     {
-        let config = world.node(name, kind).await;
+        let config = world.node_config(name, kind).await;
         let identity = enroll_or_load(&config).await.expect("enrolled");
         let channel =
             identity.channel(&config.control_plane, PeerRole::ControlPlane).expect("a channel");
-        check(name, (channel, ""), &[expected]).await;
+        assert_allowed_methods(name, (channel, ""), &[expected]).await;
     }
 }

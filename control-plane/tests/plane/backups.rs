@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use writ_audit::{ControlEvent, Record, RecordBody};
 use writ_control_core::{EventHash, RecordedEvent};
 use writ_control_plane::backup::{
-    BackupError, BackupWriter, LakeEndpoint, RecoveryKey, RestoreSummary, SealError,
-    keep_recovery_key, restore,
+    BackupError, BackupWriter, LakeEndpoint, RecoveryKey, RestoreSummary, SealError, restore,
+    store_recovery_key,
 };
 use writ_control_plane::backup_proof;
 use writ_model::{Epoch, EventSeq};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::lake::{OWN, address, place, recorded, serve};
+use crate::lake::{OWN, address, bind_and_enroll, serve, wait_for_event};
 use crate::world::*;
 
-fn data(world: &World) -> PathBuf {
+fn control_dir(world: &World) -> PathBuf {
     world.dir.path().join("control")
 }
 
@@ -27,7 +27,7 @@ fn data(world: &World) -> PathBuf {
 /// recovery key, if any.
 async fn back_up(world: &World, file: &Path) -> (u64, Option<RecoveryKey>) {
     let client = |proof: &str| world.with_token(proof);
-    back_up_at(&data(world), client, file).await
+    back_up_at(&control_dir(world), client, file).await
 }
 
 /// Like `back_up`, for the control plane in `data_dir`.
@@ -41,39 +41,39 @@ pub(crate) async fn back_up_at(
     let mut log = client(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await.expect("sent") {
-        backup.add(events).expect("written");
+        backup.append_events(events).expect("written");
         last = end;
     }
     let key = backup.finish(EventSeq(last)).expect("whole");
     if let Some(key) = &key {
-        keep_recovery_key(data_dir, key).expect("kept");
+        store_recovery_key(data_dir, key).expect("kept");
     }
     (last, key)
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn file_names(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).expect("a directory");
     entries.map(|e| e.expect("an entry").file_name().to_string_lossy().into_owned()).collect()
 }
 
 /// A backup directory may be world-writable.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_follows_no_link() {
+async fn backup_refuses_to_write_through_a_symlink() {
     let world = World::new().await;
     let dir = tempfile::tempdir().expect("a directory");
     let (file, theirs) = (dir.path().join("a.backup"), dir.path().join("theirs"));
     std::os::unix::fs::symlink(&theirs, &file).expect("linked");
-    let refused = BackupWriter::begin(&file, &data(&world), false).expect_err("it is there");
+    let refused = BackupWriter::begin(&file, &control_dir(&world), false).expect_err("it is there");
     assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
-    assert!(!theirs.exists() && names(dir.path()) == ["a.backup"]);
+    assert!(!theirs.exists() && file_names(dir.path()) == ["a.backup"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_made_under_commands_goes_on_where_it_is_restored() {
+async fn backup_taken_under_load_restores_to_a_working_control_plane() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     let (stop, mut admin) = (Arc::new(AtomicBool::new(false)), world.admin());
     let stopped = Arc::clone(&stop);
     let (told, mut epochs) = tokio::sync::watch::channel(0);
@@ -100,7 +100,7 @@ async fn a_backup_made_under_commands_goes_on_where_it_is_restored() {
     epochs.changed().await.expect("it runs");
     stop.store(true, Ordering::Relaxed);
     let epoch = busy.await.expect("joined");
-    edge.until(|c| c.epoch.0 == epoch).await;
+    edge.wait_until(|c| c.epoch.0 == epoch).await;
 
     let token = std::fs::read(&world.running.admin_token_file).expect("a token");
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
@@ -124,7 +124,7 @@ async fn a_backup_made_under_commands_goes_on_where_it_is_restored() {
     .await;
     let done = world.run(policies("permit(principal, action, resource);")).await;
     assert!(done.first_event > later, "{done:?}");
-    let config = edge.until(|c| c.policies.iter().any(|p| p.text.starts_with("permit"))).await;
+    let config = edge.wait_until(|c| c.policies.iter().any(|p| p.text.starts_with("permit"))).await;
     assert!(config.epoch.0 > epoch, "{} after {epoch}", config.epoch);
     // As it does after its next start, and from its next backup.
     let world = world.restart(None).await;
@@ -138,20 +138,21 @@ async fn a_backup_made_under_commands_goes_on_where_it_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_restored_whole_leaves_nothing() {
+async fn failed_backup_or_restore_leaves_no_partial_files() {
     let world = World::new().await;
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("a.backup");
     let key = back_up(&world, &file).await.1.expect("a new key");
-    assert_eq!(names(kept.path()), ["a.backup"], "nothing beside it");
-    let again = BackupWriter::begin(&file, &data(&world), false).expect_err("it is there");
+    assert_eq!(file_names(kept.path()), ["a.backup"], "nothing beside it");
+    let again = BackupWriter::begin(&file, &control_dir(&world), false).expect_err("it is there");
     assert!(matches!(again, BackupError::Exists(_)), "{again}");
     let other = kept.path().join("other.backup");
-    let unfinished = BackupWriter::begin(&other, &data(&world), true).expect("begun");
+    let unfinished = BackupWriter::begin(&other, &control_dir(&world), true).expect("begun");
     assert!(unfinished.finish(EventSeq(7)).is_err(), "events are missing");
-    assert_eq!(names(kept.path()), ["a.backup"]);
+    assert_eq!(file_names(kept.path()), ["a.backup"]);
 
-    let refused = restore(&file, &key, &data(&world), None, &ports()).await.expect_err("in use");
+    let refused =
+        restore(&file, &key, &control_dir(&world), None, &ports()).await.expect_err("in use");
     assert!(matches!(refused, BackupError::NotEmpty(_)), "{refused}");
     let dir = kept.path().join("new");
     let whole = std::fs::read(&file).expect("read");
@@ -161,7 +162,7 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
         let refused = restore(&cut, &key, &dir, None, &ports()).await.expect_err("cut");
         let is_cut = matches!(refused, BackupError::Backup { source: SealError::CutOff, .. });
         assert!(is_cut, "{refused}");
-        assert!(!dir.exists() || names(&dir).is_empty(), "nothing is left");
+        assert!(!dir.exists() || file_names(&dir).is_empty(), "nothing is left");
     }
     // One that was killed: nothing starts there, and the next restore clears it away.
     std::fs::create_dir_all(dir.join("keys")).expect("made");
@@ -178,40 +179,40 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_of_another_cluster_are_found() {
+async fn restore_rejects_a_backup_with_another_clusters_keys() {
     let (world, other) = (World::new().await, World::new().await);
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("mixed.backup");
     // The keys of one, and the log of the other.
-    let mut backup = BackupWriter::begin(&file, &data(&world), false).expect("begun");
-    let proof = backup_proof(&data(&other), (ports().clock)()).expect("a proof");
+    let mut backup = BackupWriter::begin(&file, &control_dir(&world), false).expect("begun");
+    let proof = backup_proof(&control_dir(&other), (ports().clock)()).expect("a proof");
     let mut log = other.with_token(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let sent = log.message().await.expect("sent").expect("events");
-    backup.add(sent.events).expect("written");
+    backup.append_events(sent.events).expect("written");
     let key = backup.finish(EventSeq(sent.end)).expect("whole").expect("a new key");
     let dir = kept.path().join("new");
     let refused = restore(&file, &key, &dir, None, &ports()).await.expect_err("foreign keys");
     assert!(matches!(refused, BackupError::ForeignKeys(_)), "{refused}");
-    assert!(names(&dir).is_empty());
+    assert!(file_names(&dir).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_can_read_the_keys_gets_the_log() {
+async fn backup_requires_a_dedicated_proof_of_key_access() {
     let world = World::new().await;
     let refused = world.admin().backup(v1::Empty {}).await.expect_err("an administrator");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     let admin = "user:admin".parse().expect("an id");
-    let proof = writ_control_plane::machine_proof(&data(&world), &admin, (ports().clock)());
+    let proof = writ_control_plane::machine_proof(&control_dir(&world), &admin, (ports().clock)());
     let proof = proof.expect("the keys are there");
     world.with_token(&proof).backup(v1::Empty {}).await.expect_err("a proof for something else");
-    let proof = backup_proof(&data(&world), (ports().clock)()).expect("the keys are there");
+    let proof = backup_proof(&control_dir(&world), (ports().clock)()).expect("the keys are there");
     let invite = v1::InviteRequest { principal: "service:backup".into(), valid_ms: 0 };
     world.with_token(&proof).invite(invite).await.expect_err("and this one for nothing else");
 }
 
 /// Returns a forged event that follows `last` in the lake's copy of the log and adds an
 /// administrator.
-fn forged(last: &Record, epoch: u64) -> Record {
+fn forge_event(last: &Record, epoch: u64) -> Record {
     let RecordBody::ControlEvent(event) = &last.body else { panic!("{last:?}") };
     let payload = r#"{"type":"principal_added","principal":{"id":"user:eve","display_name":"Eve","groups":["admins"],"on_behalf_of":null,"disabled":false}}"#;
     let (seq, at) = (last.seq + 1, last.at);
@@ -236,9 +237,9 @@ fn forged(last: &Record, epoch: u64) -> Record {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_happened_after_a_backup_comes_back_from_the_lake() {
+async fn restore_recovers_events_after_the_backup_from_the_lake() {
     let world = World::new().await;
-    let (listener, identity) = place(&world).await;
+    let (listener, identity) = bind_and_enroll(&world).await;
     let (lake, address) = (crate::lake::Lake::default(), address(&listener));
     serve(&lake, listener, &identity);
     let world = world.restart(Some(address.clone())).await;
@@ -265,11 +266,11 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
     let lost = restore(&file, &key, &data, Some(&there("127.0.0.1:1")), &ports())
         .await
         .expect_err("no lake");
-    assert!(matches!(lost, BackupError::Lake { .. }) && names(&data).is_empty(), "{lost}");
+    assert!(matches!(lost, BackupError::Lake { .. }) && file_names(&data).is_empty(), "{lost}");
     let alone =
         restore(&file, &key, &kept.path().join("alone"), None, &ports()).await.expect("restored");
-    assert_eq!((alone.last.0, alone.later), (old, 0), "control");
-    let eve = forged(lake.0.lock().records.last().expect("records"), epoch);
+    assert_eq!((alone.last.0, alone.recovered_events), (old, 0), "control");
+    let eve = forge_event(lake.0.lock().records.last().expect("records"), epoch);
     lake.0.lock().add(eve);
     let doubtful = kept.path().join("doubtful");
     let restored = restore(&file, &key, &doubtful, Some(&there(&address)), &ports()).await;
@@ -278,7 +279,7 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
     lake.0.lock().remove_last();
     let restored = restore(&file, &key, &data, Some(&there(&address)), &ports()).await;
     let restored = restored.expect("restored");
-    assert_eq!((restored.last.0, restored.later), (last, last - old));
+    assert_eq!((restored.last.0, restored.recovered_events), (last, last - old));
 
     let running = World::start(&dir, port, Some(address)).await.expect("it starts");
     std::fs::write(&running.admin_token_file, token).expect("written");
@@ -289,7 +290,7 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
     assert_eq!(people, [("user:admin".to_owned(), false), ("user:dana".to_owned(), true)]);
     // The log is the one that the lake knows: it goes on in the same stream.
     let next = world.run(policies("// next")).await.last_event;
-    recorded(&lake, OWN, next).await;
+    wait_for_event(&lake, OWN, next).await;
     let status = world.admin().cluster_status(v1::Empty {}).await.expect("answered").into_inner();
     assert_eq!((status.diverged.as_str(), next), ("", last + 1));
 }
@@ -297,10 +298,10 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
 /// The lake also holds the log that an earlier restore abandoned. Deleting a file from the lake
 /// must not bring that log back.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abandoned_log_does_not_come_back_for_one_that_lost_its_proof() {
+async fn restore_fails_rather_than_recover_an_abandoned_log_from_the_lake() {
     const SECOND: &str = "control-plane:1#2";
     let world = World::new().await;
-    let (listener, identity) = place(&world).await;
+    let (listener, identity) = bind_and_enroll(&world).await;
     let (lake, address) = (crate::lake::Lake::default(), address(&listener));
     serve(&lake, listener, &identity);
     let world = world.restart(Some(address.clone())).await;

@@ -42,7 +42,7 @@ fn bearer(token: &str) -> Intercept {
 }
 
 /// Returns a retryable request whose idempotency key is the join token.
-fn named(request: &v1::JoinClusterRequest) -> Request<v1::JoinClusterRequest> {
+fn with_request_id(request: &v1::JoinClusterRequest) -> Request<v1::JoinClusterRequest> {
     let mut named = Request::new(request.clone());
     let name = request.join_token.parse().expect("ascii");
     named.metadata_mut().insert(REQUEST_HEADER, name);
@@ -75,12 +75,12 @@ impl Clients {
     /// Initializes the empty directory `dir` for a new node that will listen on `port`. Equivalent
     /// to `writ cluster invite` on the node `first`, followed by `writ cluster join`.
     pub(crate) async fn join(&self, first: &str, its: &Path, (dir, port): (&Path, u16)) -> u64 {
-        let (joining, _, reply) = self.ask(first, its, (dir, port)).await.expect("let in");
+        let (joining, _, reply) = self.request_join(first, its, (dir, port)).await.expect("let in");
         joining.finish(&reply).expect("settled")
     }
 
     /// Sends the join request without completing the join.
-    async fn ask(
+    async fn request_join(
         &self,
         first: &str,
         its: &Path,
@@ -94,8 +94,9 @@ impl Clients {
         let joining = PendingJoin::new(dir).expect("an empty directory");
         let request = joining.request(&join_token, format!("localhost:{port}"));
         let mut stranger = ClusterServiceClient::new(self.channel(first));
-        let reply = stranger.join_cluster(named(&request)).await?.into_inner();
-        let same = stranger.join_cluster(named(&request)).await.expect("the answer was lost");
+        let reply = stranger.join_cluster(with_request_id(&request)).await?.into_inner();
+        let same =
+            stranger.join_cluster(with_request_id(&request)).await.expect("the answer was lost");
         assert_eq!(same.into_inner().id, reply.id);
         let elsewhere =
             v1::JoinClusterRequest { address: "localhost:1".to_owned(), ..request.clone() };
@@ -105,7 +106,7 @@ impl Clients {
     }
 
     /// Waits until node `id` has caught up and is promoted to a voter.
-    pub(crate) async fn promoted(&self, url: &str, id: u64) {
+    pub(crate) async fn wait_for_promotion(&self, url: &str, id: u64) {
         eventually(|| async { self.cluster(url).promote_node(v1::NodeRequest { id }).await.ok() })
             .await;
     }
@@ -174,27 +175,27 @@ pub(crate) struct Three {
 impl Three {
     pub(crate) async fn new() -> Self {
         let world = World::new().await;
-        world.shop().await;
+        world.add_shop().await;
         let clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
         let mut three = Self { world, clients, others: Vec::new() };
         for _ in 0..2 {
             let id = three.join().await;
-            three.clients.promoted(&three.first(), id).await;
+            three.clients.wait_for_promotion(&three.first_url(), id).await;
         }
         three
     }
 
-    pub(crate) fn first(&self) -> String {
+    pub(crate) fn first_url(&self) -> String {
         self.world.running.url("localhost")
     }
 
     fn urls(&self) -> [String; 3] {
-        [self.first(), self.others[0].url(), self.others[1].url()]
+        [self.first_url(), self.others[0].url(), self.others[1].url()]
     }
 
     pub(crate) async fn join(&mut self) -> u64 {
         let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
-        let (first, its) = (self.first(), self.world.dir.path().join("control"));
+        let (first, its) = (self.first_url(), self.world.dir.path().join("control"));
         let place = dir.path().join("control");
         let id = self.clients.join(&first, &its, (&place, port)).await;
         let mut node = Node { dir, running: None, port, id, ahead: Arc::default() };
@@ -205,7 +206,7 @@ impl Three {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_answers_and_the_leader_may_go() {
+async fn every_node_serves_requests_and_the_cluster_survives_leader_failure() {
     let mut three = Three::new().await;
     assert_eq!(three.others.iter().map(|node| node.id).collect::<Vec<_>>(), [2, 3]);
     let (urls, clients) = (three.urls(), three.clients.clone());
@@ -216,11 +217,11 @@ async fn any_node_answers_and_the_leader_may_go() {
         assert_eq!(clients.policies(&urls).await, [text.as_str(); 3]);
     }
     // An edge follows a node that does not lead, and goes on with another one.
-    let mut config = three.world.node("edge-1", v1::NodeKind::Edge).await;
+    let mut config = three.world.node_config("edge-1", v1::NodeKind::Edge).await;
     config.control_plane = format!("{},{}", urls[1], urls[2]);
     let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
     let mut edge = Edge::start(config, identity);
-    edge.until(|config| config.policies.iter().any(|file| file.text == "// by 2")).await;
+    edge.wait_until(|config| config.policies.iter().any(|file| file.text == "// by 2")).await;
 
     assert_eq!(clients.leader(&urls[2..]).await, Some(1));
     let to = v1::NodeRequest { id: 2 };
@@ -231,14 +232,14 @@ async fn any_node_answers_and_the_leader_may_go() {
     submit(&mut clients.admin(&urls[2]), policies("// without 2")).await.expect("applied");
     let left = [urls[0].clone(), urls[2].clone()];
     assert_eq!(clients.policies(&left).await, ["// without 2"; 2]);
-    edge.until(|config| config.policies.iter().any(|file| file.text == "// without 2")).await;
+    edge.wait_until(|config| config.policies.iter().any(|file| file.text == "// without 2")).await;
     // It comes back, and has what it missed.
     three.others[0].start().await.expect("started again");
     assert_eq!(clients.policies(&urls).await, ["// without 2"; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
+async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let refused = clients.cluster(&urls[1]).invite_node(v1::InviteNodeRequest::default()).await;
@@ -261,11 +262,13 @@ async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
     let its = three.world.dir.path().join("control");
     let place = dir.path().join("control");
-    let (_, request, reply) = clients.ask(&urls[0], &its, (&place, port)).await.expect("let in");
+    let (_, request, reply) =
+        clients.request_join(&urls[0], &its, (&place, port)).await.expect("let in");
     let id = v1::NodeRequest { id: reply.id };
     clients.cluster(&urls[0]).remove_node(id).await.expect("removed");
     let mut stranger = ClusterServiceClient::new(clients.channel(&urls[0]));
-    let refused = stranger.join_cluster(named(&request)).await.expect_err("it was removed");
+    let refused =
+        stranger.join_cluster(with_request_id(&request)).await.expect_err("it was removed");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     submit(&mut clients.admin(&urls[2]), policies("// two of them")).await.expect("a majority");
 }
@@ -273,7 +276,7 @@ async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
 /// After the permanent loss of a majority, a backup of the surviving node's log can start a new
 /// control plane.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_left_of_a_lost_majority_has_a_backup_that_goes_on() {
+async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     // The first two are a majority without the third: it has to be part of this one.
@@ -309,10 +312,10 @@ async fn who_is_left_of_a_lost_majority_has_a_backup_that_goes_on() {
     // The replicated log began with the restore: a node that joins gets what came before, and can lead.
     let world = World { dir, running };
     let mut three = Three { world, clients: clients.clone(), others };
-    let first = three.first();
+    let first = three.first_url();
     let id = three.join().await;
     assert_eq!(id, 4);
-    clients.promoted(&first, id).await;
+    clients.wait_for_promotion(&first, id).await;
     clients.cluster(&first).lead_by_node(v1::NodeRequest { id }).await.expect("it leads");
     let url = three.others[2].url();
     assert_eq!(clients.status(&url).await.leader, id);
@@ -323,20 +326,20 @@ async fn who_is_left_of_a_lost_majority_has_a_backup_that_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_a_nodes_disk_does_not_go_on_as_that_node() {
+async fn node_started_from_a_cloned_disk_stops_itself() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
-    let (first, its) = (three.first(), three.world.dir.path().join("control"));
+    let (first, its) = (three.first_url(), three.world.dir.path().join("control"));
     let copy = tempfile::tempdir().expect("a directory");
     let place = copy.path().join("control");
-    let taken = clients.ask(&first, &its, (&place, three.others[0].port)).await;
+    let taken = clients.request_join(&first, &its, (&place, three.others[0].port)).await;
     let taken = taken.expect_err("another node is there");
     assert_eq!(taken.code(), Code::AlreadyExists, "{taken}");
     assert!(std::fs::read_dir(&place).expect("made").next().is_none(), "nothing is left");
     // Stopped for a moment, so that the copy is whole.
     three.others[0].stop().await;
     let from = three.others[0].dir.path().join("control");
-    copied(&from, &place);
+    copy_dir(&from, &place);
     three.others[0].start().await.expect("started again");
     let mut double =
         Node { dir: copy, running: None, port: free_port(), id: 2, ahead: Arc::default() };
@@ -346,13 +349,13 @@ async fn a_copy_of_a_nodes_disk_does_not_go_on_as_that_node() {
     submit(&mut clients.admin(&urls[1]), policies("// the node goes on")).await.expect("applied");
 }
 
-fn copied(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("made");
     for entry in std::fs::read_dir(from).expect("a directory") {
         let (entry, to) =
             entry.map(|entry| (entry.path(), to.join(entry.file_name()))).expect("read");
         match entry.is_dir() {
-            true => copied(&entry, &to),
+            true => copy_dir(&entry, &to),
             false => drop(std::fs::copy(&entry, &to).expect("copied")),
         }
     }
@@ -360,7 +363,7 @@ fn copied(from: &Path, to: &Path) {
 
 /// A quorum is two of three. A node on its own may be stale, so it must not answer.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_acknowledges_nothing() {
+async fn write_without_a_quorum_is_refused() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     submit(&mut clients.admin(&urls[0]), policies("// all")).await.expect("control");
@@ -375,7 +378,7 @@ async fn one_of_three_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_tries_to_administer_nodes_is_in_the_log() {
+async fn unauthorized_cluster_command_is_refused_and_logged() {
     let world = World::new().await;
     world.add("user:dana", &["developers"], "").await;
     let (ca, url) = (world.running.ca_file.clone(), world.running.url("localhost"));
@@ -396,7 +399,7 @@ async fn who_tries_to_administer_nodes_is_in_the_log() {
 const HOUR_MICROS: i64 = 3_600_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_an_hour_off_is_named_and_does_not_lead() {
+async fn node_with_a_skewed_clock_is_reported_and_cannot_lead() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let lead = async || clients.cluster(&urls[0]).lead_by_node(v1::NodeRequest { id: 2 }).await;
@@ -429,11 +432,11 @@ async fn a_node_whose_clock_is_an_hour_off_is_named_and_does_not_lead() {
 
 /// The edges' streams share one connection from their node to the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_edges_that_read_nothing_hold_up_no_other() {
+async fn alone_stalled_edges_do_not_block_config_pushes_to_other_edges() {
     let three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let join = async |name: &str| {
-        let mut config = three.world.node(name, v1::NodeKind::Edge).await;
+        let mut config = three.world.node_config(name, v1::NodeKind::Edge).await;
         config.control_plane.clone_from(&urls[1]);
         let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
         (config, identity)
@@ -454,6 +457,6 @@ async fn alone_edges_that_read_nothing_hold_up_no_other() {
     for number in 0..4 {
         let text = format!("// {number} {}", "x".repeat(2_000_000));
         submit(&mut clients.admin(&urls[0]), policies(&text)).await.expect("applied");
-        edge.until(|config| config.policies.iter().any(|file| file.text == text)).await;
+        edge.wait_until(|config| config.policies.iter().any(|file| file.text == text)).await;
     }
 }

@@ -19,7 +19,7 @@ use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_on_the_port_disturbs_nobody() {
+async fn server_keeps_serving_after_non_tls_garbage() {
     let world = World::new().await;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4096], b""] {
         let mut socket = TcpStream::connect(world.running.address).await.expect("open");
@@ -33,7 +33,7 @@ async fn garbage_on_the_port_disturbs_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_taken_port_is_said_plainly() {
+async fn startup_fails_clearly_if_the_port_or_data_directory_is_in_use() {
     let world = World::new().await;
     let other = tempfile::tempdir().expect("a directory");
     let refused = World::start(&other, world.running.address.port(), None).await;
@@ -48,16 +48,16 @@ async fn a_taken_port_is_said_plainly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_need_their_certificate() {
+async fn edge_service_rejects_a_missing_or_foreign_client_certificate() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut anonymous = EdgeServiceClient::new(world.channel());
     let renew = v1::RenewRequest::default();
     let refused = anonymous.renew(renew.clone()).await.expect_err("no certificate");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
     // Another authority's certificate does not pass the handshake, whatever it says.
     let foreign = World::new().await;
-    foreign.shop().await;
+    foreign.add_shop().await;
     let mut edge = foreign.edge("edge-1").await;
     edge.identity.ca_pem = std::fs::read_to_string(&world.running.ca_file).expect("the CA");
     let url = world.running.url("localhost");
@@ -68,9 +68,9 @@ async fn nodes_need_their_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_are_the_owners_and_never_in_the_log() {
+async fn secret_files_are_owner_only_and_join_tokens_are_not_logged() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let join_token = world.join_token(v1::NodeKind::Edge, "prod").await;
     let data = world.dir.path().join("control");
     for file in ["keys/ca.key", "keys/config.seed", "keys/token.seed", "admin.token"] {
@@ -88,14 +88,14 @@ async fn secrets_are_the_owners_and_never_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_cannot_take_the_control_planes_name() {
+async fn node_cannot_enrol_with_the_control_planes_host_name() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = ControlPlaneConfig::loopback(dir.path().join("control"), 0);
     config.host_names.push("control.example".into());
     let running = start(config, ports()).await.expect("started");
     let world = World { dir, running };
-    world.shop().await;
-    let mut node = world.node("edge-1", v1::NodeKind::Edge).await;
+    world.add_shop().await;
+    let mut node = world.node_config("edge-1", v1::NodeKind::Edge).await;
     for name in ["control.example", "CONTROL.Example", "control.example."] {
         node.host_names.push(name.into());
         let refused = writ_node::enroll_or_load(&node).await.expect_err("refused");
@@ -106,7 +106,7 @@ async fn a_node_cannot_take_the_control_planes_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_send_small_messages_only() {
+async fn large_messages_from_anonymous_and_non_admin_callers_are_refused() {
     let world = World::new().await;
     let host_names = vec!["db.example".to_owned(); 100_000];
     let request = v1::EnrollRequest { host_names, ..v1::EnrollRequest::default() };
@@ -116,7 +116,7 @@ async fn strangers_send_small_messages_only() {
     // A client with a token may send large policy sets. Others get an authentication error first.
     let large = || policies(&"// a policy set of a megabyte\n".repeat(40_000));
     let command = v1::Command { command: Some(large()) };
-    let refused = world.nobody().submit(command).await.expect_err("no token");
+    let refused = world.anonymous_client().submit(command).await.expect_err("no token");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
     let mut dana = world.person("user:dana", &["developers"], "").await;
     let refused = submit(&mut dana, large()).await.expect_err("only administrators do");
@@ -125,7 +125,7 @@ async fn strangers_send_small_messages_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_says_nothing_keeps_nobody_waiting() {
+async fn idle_tcp_connections_do_not_delay_other_clients() {
     let world = World::new().await;
     let mut silent = Vec::new();
     for _ in 0..300 {
@@ -139,7 +139,7 @@ async fn who_says_nothing_keeps_nobody_waiting() {
 }
 
 /// Opens a TLS connection without a client certificate.
-async fn stranger(world: &World) -> TlsStream<TcpStream> {
+async fn connect_anonymously(world: &World) -> TlsStream<TcpStream> {
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
     let verifier = peer::verifier(&ca, PeerRole::ControlPlane).expect("a CA");
     let mut tls = rustls::ClientConfig::builder()
@@ -154,7 +154,7 @@ async fn stranger(world: &World) -> TlsStream<TcpStream> {
 
 /// Keeps an HTTP/2 connection alive without making a request: sends settings and answers pings.
 /// Returns the number of pings when the connection ends.
-async fn looks_alive(mut stream: TlsStream<TcpStream>) -> std::io::Result<usize> {
+async fn answer_pings(mut stream: TlsStream<TcpStream>) -> std::io::Result<usize> {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const ACK: u8 = 1;
@@ -195,13 +195,13 @@ async fn world_with(timeouts: ConnectionTimeouts) -> World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_only_answers_pings_does_not_stay() {
+async fn unauthenticated_connection_is_closed_even_if_it_answers_pings() {
     let (unauthenticated, keep_alive) = (SHORT, SHORT / 8);
     let world =
         world_with(ConnectionTimeouts { unauthenticated, keep_alive, ..Default::default() }).await;
     let request = v1::ListEventsRequest { from: 1, follow: true };
     let mut following = world.admin().list_events(request).await.expect("control").into_inner();
-    let stranger = tokio::spawn(looks_alive(stranger(&world).await));
+    let stranger = tokio::spawn(answer_pings(connect_anonymously(&world).await));
     let ended = tokio::time::timeout(PATIENCE, stranger).await.expect("in time").expect("no panic");
     assert!(!matches!(ended, Ok(0)), "it looked alive: {ended:?}");
     // An authenticated client stays connected, even if it has sent only pings since.
@@ -218,7 +218,7 @@ async fn who_only_answers_pings_does_not_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_that_says_nothing_after_its_handshake_ends() {
+async fn connection_without_an_http2_preface_times_out() {
     // No other timeout ends a connection during the test.
     let never = 10 * PATIENCE;
     let world = world_with(ConnectionTimeouts {
@@ -231,7 +231,7 @@ async fn a_connection_that_says_nothing_after_its_handshake_ends() {
     // One says nothing, one half of what it has to say.
     let mut ends = Vec::new();
     for said in [&b""[..], b"PRI * HTTP/2.0"] {
-        let mut stream = stranger(&world).await;
+        let mut stream = connect_anonymously(&world).await;
         stream.write_all(said).await.expect("written");
         ends.push(tokio::spawn(async move {
             let mut answer = Vec::new();

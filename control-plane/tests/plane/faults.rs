@@ -75,7 +75,7 @@ impl Drop for Node {
 type History = Arc<Mutex<Vec<(String, u64)>>>;
 
 /// Adds users sequentially, rotating through the nodes.
-async fn write(
+async fn add_users(
     clients: Clients,
     urls: Vec<String>,
     writer: usize,
@@ -98,13 +98,13 @@ async fn write(
 }
 
 /// Returns the acknowledged users that are not in the log exactly once.
-fn lost(history: &[(String, u64)], log: &BTreeMap<String, usize>) -> Vec<String> {
+fn lost_writes(history: &[(String, u64)], log: &BTreeMap<String, usize>) -> Vec<String> {
     let is_lost = |(id, _): &&(String, u64)| log.get(id) != Some(&1);
     history.iter().filter(is_lost).map(|(id, _)| id.clone()).collect()
 }
 
 /// Returns how many times the log adds each user.
-async fn added(clients: &Clients, url: &str) -> BTreeMap<String, usize> {
+async fn count_user_additions(clients: &Clients, url: &str) -> BTreeMap<String, usize> {
     let request = v1::ListEventsRequest { from: 1, follow: false };
     let mut events = clients.admin(url).list_events(request).await.expect("listed").into_inner();
     let mut added = BTreeMap::new();
@@ -120,7 +120,7 @@ async fn added(clients: &Clients, url: &str) -> BTreeMap<String, usize> {
 }
 
 /// Starts three node processes that all know the leader.
-async fn three(root: &TempDir) -> (Clients, Vec<Node>) {
+async fn start_three_nodes(root: &TempDir) -> (Clients, Vec<Node>) {
     let dir = |number: usize| root.path().join(number.to_string());
     let mut nodes = vec![Node::start(dir(1), free_port())];
     let token = dir(1).join("admin.token");
@@ -132,21 +132,21 @@ async fn three(root: &TempDir) -> (Clients, Vec<Node>) {
         let first = nodes[0].url();
         let id = clients.join(&first, &nodes[0].dir, (&dir(number), port)).await;
         nodes.push(Node::start(dir(number), port));
-        clients.promoted(&first, id).await;
+        clients.wait_for_promotion(&first, id).await;
     }
     (clients, nodes)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_lost_when_leaders_are_killed_under_load() {
+async fn acknowledged_writes_survive_leader_kills_under_load() {
     let root = tempfile::tempdir().expect("a directory");
-    let (clients, mut nodes) = three(&root).await;
+    let (clients, mut nodes) = start_three_nodes(&root).await;
     let urls: Vec<String> = nodes.iter().map(Node::url).collect();
     let (history, stop) = (History::default(), Arc::new(AtomicBool::new(false)));
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
         let (history, stop) = (Arc::clone(&history), Arc::clone(&stop));
-        writers.spawn(write(clients.clone(), urls.clone(), writer, history, stop));
+        writers.spawn(add_users(clients.clone(), urls.clone(), writer, history, stop));
     }
     for _ in 0..KILLS {
         let leader = eventually(|| clients.leader(&urls)).await;
@@ -164,8 +164,8 @@ async fn nothing_is_lost_when_leaders_are_killed_under_load() {
     while writers.join_next().await.is_some() {}
     let mut history = std::mem::take(&mut *history.lock());
     for url in &urls {
-        let log = added(&clients, url).await;
-        assert_eq!(lost(&history, &log), [""; 0], "by {url}");
+        let log = count_user_additions(&clients, url).await;
+        assert_eq!(lost_writes(&history, &log), [""; 0], "by {url}");
     }
     let mut epochs: Vec<u64> = history.iter().map(|(_, epoch)| *epoch).collect();
     epochs.sort_unstable();
@@ -173,5 +173,8 @@ async fn nothing_is_lost_when_leaders_are_killed_under_load() {
     assert_eq!(epochs.len(), history.len(), "each has its own epoch");
     // Control: one that was never written is found out.
     history.push(("user:nobody".to_owned(), 0));
-    assert_eq!(lost(&history, &added(&clients, &urls[0]).await), ["user:nobody"]);
+    assert_eq!(
+        lost_writes(&history, &count_user_additions(&clients, &urls[0]).await),
+        ["user:nobody"]
+    );
 }

@@ -19,17 +19,17 @@ use writ_proto::v1::edge_to_control::Message as FromEdge;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_follows_each_change_as_one_epoch() {
+async fn edge_receives_each_config_change_as_one_epoch() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    let first = edge.until(|c| c.databases.len() == 1).await;
+    let first = edge.wait_until(|c| c.databases.len() == 1).await;
     assert_eq!(first.environment.as_ref().map(|e| e.name.as_str()), Some("prod"));
     assert!(first.principals.contains_key(&"user:admin".parse().expect("id")));
     assert!(!first.token_keys.is_empty());
     let applied = world.run(policies("permit(principal, action, resource);")).await;
     assert_eq!(applied.epoch, first.epoch.0 + 1);
-    let second = edge.until(|c| c.epoch.0 >= applied.epoch).await;
+    let second = edge.wait_until(|c| c.epoch.0 >= applied.epoch).await;
     assert_eq!(second.policies.len(), 1);
     let classification = v1::DatabaseClassification {
         database: "shop".into(),
@@ -46,10 +46,10 @@ async fn an_edge_follows_each_change_as_one_epoch() {
     };
     let report = v1::ReportClassificationRequest { classification: Some(classification) };
     let reported = edge.client().report_classification(report).await.expect("reported");
-    let third = edge.until(|c| !c.classifications.is_empty()).await;
+    let third = edge.wait_until(|c| !c.classifications.is_empty()).await;
     assert_eq!(third.epoch.0, reported.into_inner().epoch);
     world.run(Command::RemoveDatabase(v1::RemoveDatabase { name: "shop".into() })).await;
-    let fourth = edge.until(|c| c.databases.is_empty()).await;
+    let fourth = edge.wait_until(|c| c.databases.is_empty()).await;
     assert!(fourth.classifications.is_empty());
     let status = eventually(|| async {
         let edges = world.admin().list_edges(v1::Empty {}).await.expect("listed").into_inner();
@@ -63,11 +63,11 @@ async fn an_edge_follows_each_change_as_one_epoch() {
 /// An environment may have any number of columns. A configuration too large to deliver would leave
 /// outdated permissions in force.
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_a_configuration_of_any_size_arrives() {
+async fn alone_config_larger_than_one_message_reaches_the_edge() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     let column = |n: usize| v1::ColumnClassification {
         untrusted: false,
         schema: "s".repeat(63),
@@ -84,16 +84,16 @@ async fn alone_a_configuration_of_any_size_arrives() {
     let report = v1::ReportClassificationRequest { classification: Some(classification) };
     let mut client = edge.client().max_encoding_message_size(usize::MAX);
     client.report_classification(report).await.expect("reported");
-    let config = edge.until(|c| !c.classifications.is_empty()).await;
+    let config = edge.wait_until(|c| !c.classifications.is_empty()).await;
     assert_eq!(config.classifications.values().map(Vec::len).sum::<usize>(), count);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_configuration_is_seen_and_the_next_one_heals() {
+async fn rejected_config_is_reported_and_the_next_one_is_applied() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    let before = edge.until(|c| c.databases.len() == 1).await;
+    let before = edge.wait_until(|c| c.databases.len() == 1).await;
     *edge.reject.lock() = Some("rule 3 names an unknown tag".into());
     let applied = world.run(policies("permit(principal, action, resource);")).await;
     let status = eventually(|| async {
@@ -106,17 +106,17 @@ async fn a_rejected_configuration_is_seen_and_the_next_one_heals() {
     assert_eq!(edge.followed.config.borrow().epoch, before.epoch, "the old one stays in force");
     *edge.reject.lock() = None;
     let healed = world.run(policies("forbid(principal, action, resource);")).await;
-    let config = edge.until(|c| c.epoch.0 >= healed.epoch).await;
+    let config = edge.wait_until(|c| c.epoch.0 >= healed.epoch).await;
     assert_eq!(config.policies[0].text, "forbid(principal, action, resource);");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disabling_somebody_ends_their_sessions() {
+async fn disabling_a_user_tells_edges_to_end_their_sessions() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     let disable = v1::DisablePrincipal { id: "user:dana".into() };
     world.run(Command::DisablePrincipal(disable)).await;
     let dana = "user:dana".parse().expect("id");
@@ -134,15 +134,15 @@ async fn disabling_somebody_ends_their_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
+async fn revocation_is_sent_only_to_edges_with_affected_sessions() {
     use v1::control_to_edge::Message as Told;
     use v1::edge_to_control::Message as Said;
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edges = Vec::new();
     for (name, who) in [("edge-1", "user:dana"), ("edge-2", "user:ada")] {
         world.person(who, &["developers"], "").await;
-        let config = world.node(name, v1::NodeKind::Edge).await;
+        let config = world.node_config(name, v1::NodeKind::Edge).await;
         let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
         let channel =
             identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
@@ -181,11 +181,11 @@ async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_hears_that_the_control_plane_is_there() {
+async fn edge_receives_a_keepalive_at_least_every_five_seconds() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.epoch.0 > 0).await;
+    edge.wait_until(|c| c.epoch.0 > 0).await;
     let heard = &mut edge.followed.last_heard;
     let first = tokio::time::timeout(PATIENCE, heard.wait_for(|heard| heard.at.0 > 0)).await;
     first.expect("in time").expect("alive");
@@ -198,10 +198,10 @@ async fn an_edge_hears_that_the_control_plane_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lake_gets_identities_and_nothing_else() {
+async fn lake_config_has_identities_but_no_databases() {
     let world = World::new().await;
-    world.shop().await;
-    let config = world.node("lake-1", v1::NodeKind::Lake).await;
+    world.add_shop().await;
+    let config = world.node_config("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let ports = writ_node::FollowPorts {
         clock: ports().clock,
@@ -216,12 +216,12 @@ async fn a_lake_gets_identities_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_token_is_used_up() {
+async fn used_or_unknown_join_token_is_refused() {
     let world = World::new().await;
-    world.shop().await;
-    let first = world.node("edge-1", v1::NodeKind::Edge).await;
+    world.add_shop().await;
+    let first = world.node_config("edge-1", v1::NodeKind::Edge).await;
     enroll_or_load(&first).await.expect("enrolled");
-    let mut second = world.node("edge-2", v1::NodeKind::Edge).await;
+    let mut second = world.node_config("edge-2", v1::NodeKind::Edge).await;
     second.join_token.clone_from(&first.join_token);
     let refused = enroll_or_load(&second).await;
     assert!(matches!(refused, Err(NodeError::Refused(_))), "{refused:?}");
@@ -231,11 +231,11 @@ async fn a_join_token_is_used_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_edge_is_shut_out_and_a_renewed_one_stays() {
+async fn edge_can_renew_its_certificate_until_it_is_removed() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.epoch.0 > 0).await;
+    edge.wait_until(|c| c.epoch.0 > 0).await;
     let key = rcgen::KeyPair::from_pem(&edge.identity.key_pem).expect("its key");
     let csr = rcgen::CertificateParams::default().serialize_request(&key).expect("a request");
     let renew = || v1::RenewRequest { csr_pem: csr.pem().expect("pem"), name: String::new() };
@@ -268,7 +268,7 @@ impl Counted {
 
     /// Waits until the edge has heard from the control plane `times` times, and returns the number
     /// of configurations applied.
-    async fn sent_until_alive(&mut self, times: usize) -> usize {
+    async fn configs_after_contacts(&mut self, times: usize) -> usize {
         let heard = &mut self.followed.last_heard;
         let told = async {
             for _ in 0..times {
@@ -280,7 +280,7 @@ impl Counted {
     }
 }
 
-fn later(by: DurationMs) -> Clock {
+fn clock_ahead(by: DurationMs) -> Clock {
     let clock = ports().clock;
     Arc::new(move || clock().plus(by))
 }
@@ -290,22 +290,22 @@ const MONTH: DurationMs = DurationMs::from_seconds(29 * 24 * 3_600);
 /// These edges used to reconnect immediately after each failed write, and download the full
 /// configuration each time.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_cannot_write_stays_connected() {
+async fn edge_stays_connected_when_its_disk_writes_fail() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     for (name, file, clock) in [
         ("edge-1", "last-known-good", ports().clock),
         // Its new certificate is due, and cannot be kept.
-        ("edge-2", "identity", later(MONTH)),
+        ("edge-2", "identity", clock_ahead(MONTH)),
     ] {
-        let config = world.node(name, v1::NodeKind::Edge).await;
+        let config = world.node_config(name, v1::NodeKind::Edge).await;
         let identity = enroll_or_load(&config).await.expect("enrolled");
         let path = config.data_dir.join(file);
         // Files are written beside their place first, and a directory is there.
         let beside = path.with_extension(format!("new-{}", std::process::id()));
         std::fs::create_dir(&beside).expect("made");
         let mut edge = Counted::start(config, identity, clock);
-        assert_eq!(edge.sent_until_alive(4).await, 1, "{name}");
+        assert_eq!(edge.configs_after_contacts(4).await, 1, "{name}");
         assert!(edge.followed.config.borrow().epoch.0 > 0, "in force all the same");
         std::fs::remove_dir(&beside).expect("removed");
         eventually(|| async { path.with_extension("pb").is_file().then_some(()) }).await;
@@ -313,14 +313,14 @@ async fn an_edge_that_cannot_write_stays_connected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_restarts_is_as_fresh_as_it_was() {
+async fn edge_keeps_its_last_contact_time_across_a_restart() {
     let world = World::new().await;
-    world.shop().await;
-    let config = world.node("edge-1", v1::NodeKind::Edge).await;
+    world.add_shop().await;
+    let config = world.node_config("edge-1", v1::NodeKind::Edge).await;
     let identity = enroll_or_load(&config).await.expect("enrolled");
     // Nothing changes for 16 hours, and then the control plane is away.
     let hours = DurationMs::from_seconds(16 * 3_600);
-    let first = Counted::start(config.clone(), identity.clone(), later(hours));
+    let first = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
     let before = eventually(|| async {
         let heard = first.followed.last_heard.borrow().at;
         let kept = config.data_dir.join("heard.pb").exists();
@@ -330,7 +330,7 @@ async fn an_edge_that_restarts_is_as_fresh_as_it_was() {
     drop(first);
     world.running.shutdown().await;
     let heard = |config: &NodeConfig| {
-        let again = Counted::start(config.clone(), identity.clone(), later(hours));
+        let again = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
         again.followed.last_heard.borrow().at
     };
     assert!(before.since(heard(&config)) < DurationMs(60_000));
@@ -342,7 +342,7 @@ async fn an_edge_that_restarts_is_as_fresh_as_it_was() {
 }
 
 /// Subscribes as a node that holds `held`, and returns the first configuration message.
-async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
+async fn first_config_message(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     let (send, outgoing) = tokio::sync::mpsc::channel(1);
     let hello = v1::EdgeHello { held, ..v1::EdgeHello::default() };
     let message = Some(FromEdge::Hello(hello));
@@ -362,11 +362,11 @@ async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
 /// After a control plane restart, all nodes reconnect at once, and most already hold the current
 /// configuration.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_back_is_sent_what_it_lacks() {
+async fn reconnecting_edge_receives_only_a_delta() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    let newest = edge.until(|c| c.databases.len() == 1).await.epoch;
+    let newest = edge.wait_until(|c| c.databases.len() == 1).await.epoch;
     let kept = edge.config.data_dir.join("last-known-good.pb");
     let held = eventually(|| async {
         let kept = v1::Snapshot::decode(std::fs::read(&kept).ok()?.as_slice()).ok()?;
@@ -375,30 +375,30 @@ async fn who_comes_back_is_sent_what_it_lacks() {
         (statement.epoch == newest.0).then_some(signed)
     })
     .await;
-    let delta = async |edge: &Edge| match sent_first(edge, Some(held.clone())).await {
+    let delta = async |edge: &Edge| match first_config_message(edge, Some(held.clone())).await {
         ToEdge::Delta(delta) => (delta.upserts.len(), delta.removes.len()),
         other => panic!("{other:?}"),
     };
     assert_eq!(delta(&edge).await, (0, 0));
-    assert!(matches!(sent_first(&edge, None).await, ToEdge::Snapshot(_)), "control");
+    assert!(matches!(first_config_message(&edge, None).await, ToEdge::Snapshot(_)), "control");
     // Also where the control plane is another process, which never sent it anything.
     let world = world.restart(None).await;
     assert_eq!(delta(&edge).await, (0, 0));
     world.add("user:dana", &[], "").await;
-    edge.until(|c| c.principals.len() == 2).await;
+    edge.wait_until(|c| c.principals.len() == 2).await;
     assert_eq!(delta(&edge).await, (1, 0), "the one who is new");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_comes_back_goes_on_with_what_is_in_force() {
+async fn reconnecting_edge_does_not_reapply_an_unchanged_config() {
     let world = World::new().await;
-    world.shop().await;
-    let config = world.node("edge-1", v1::NodeKind::Edge).await;
+    world.add_shop().await;
+    let config = world.node_config("edge-1", v1::NodeKind::Edge).await;
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let mut edge = Counted::start(config, identity, ports().clock);
-    assert_eq!(edge.sent_until_alive(2).await, 1);
+    assert_eq!(edge.configs_after_contacts(2).await, 1);
     let world = world.restart(None).await;
-    assert_eq!(edge.sent_until_alive(3).await, 1, "it was made effective once");
+    assert_eq!(edge.configs_after_contacts(3).await, 1, "it was made effective once");
     let status = eventually(|| async {
         let edges = world.admin().list_edges(v1::Empty {}).await.expect("listed").into_inner();
         edges.edges.into_iter().find(|e| e.epoch_acknowledged > 0)
@@ -409,16 +409,16 @@ async fn an_edge_that_comes_back_goes_on_with_what_is_in_force() {
 
 /// C6: a lake's certificate stays valid for weeks after the lake is removed.
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_hear_which_lakes_are_out() {
+async fn edges_learn_of_lake_enrolment_and_removal() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
-    let lake = world.node("lake-1", v1::NodeKind::Lake).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
+    let lake = world.node_config("lake-1", v1::NodeKind::Lake).await;
     enroll_or_load(&lake).await.expect("enrolled");
-    let with = edge.until(|c| c.nodes.len() == 1).await;
+    let with = edge.wait_until(|c| c.nodes.len() == 1).await;
     assert!(with.names_lakes);
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "lake-1".into() })).await;
-    let without = edge.until(|c| c.nodes.is_empty()).await;
+    let without = edge.wait_until(|c| c.nodes.is_empty()).await;
     assert_eq!((without.names_lakes, without.epoch), (true, with.epoch), "no new epoch");
 }

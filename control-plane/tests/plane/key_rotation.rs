@@ -32,7 +32,11 @@ fn impersonate(
 ) -> (ReplicationServiceClient<Channel>, v1::EventsHeldRequest) {
     let read = |file: &str| std::fs::read_to_string(disk.join(file)).expect(file);
     let ca = CertificateAuthority::load(&read("keys/ca.pem"), &read("keys/ca.key"), ports().random);
-    let own = ca.expect("the CA").own(&CertificateSubject::ControlPlane(2), &[], (ports().clock)());
+    let own = ca.expect("the CA").issue_own_certificate(
+        &CertificateSubject::ControlPlane(2),
+        &[],
+        (ports().clock)(),
+    );
     let own = own.map(|own| Identity::from_pem(own.certificate_pem, own.key_pem)).expect("issued");
     let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
     let endpoint =
@@ -46,7 +50,7 @@ fn impersonate(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     let mut three = Three::new().await;
-    let (first, clients) = (three.first(), three.clients.clone());
+    let (first, clients) = (three.first_url(), three.clients.clone());
     three.others[1].stop().await;
     let refused = rotate(&clients, &first).await.expect_err("a member is down");
     assert!(refused.message().contains("node 3 did not receive them"), "{refused}");
@@ -71,7 +75,7 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     }
     // A new node receives the rotated keys, although its log starts before the rotation.
     let id = three.join().await;
-    clients.promoted(&first, id).await;
+    clients.wait_for_promotion(&first, id).await;
     three.others[0].stop().await;
     submit(&mut clients.admin(&three.others[2].url()), policies("// after"))
         .await
@@ -81,7 +85,7 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { config, identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
     let url = world.running.url("localhost");
@@ -94,7 +98,7 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     for _ in 0..3 {
         assert_eq!(rotate(&clients, &url).await.expect("rotated").outdated_nodes, ["edge-1"]);
     }
-    let fresh = world.let_in("user:admin").await.token;
+    let fresh = world.invite_and_redeem("user:admin").await.token;
     clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
     clients.token = fresh;
     let world = world.restart(None).await;
@@ -105,7 +109,7 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     let ca_pem = renewed.await.expect("it runs").ca_pem.clone();
     assert!(!ca_pem.contains(&old_ca), "the edge still trusts the first CA");
     assert_eq!(ca_pem, std::fs::read_to_string(&world.running.ca_file).expect("the CA"));
-    edge.until(|config| config.token_keys.len() == 1).await;
+    edge.wait_until(|config| config.token_keys.len() == 1).await;
     eventually(|| async {
         clients.status(&url).await.keys.filter(|keys| keys.outdated_nodes.is_empty())
     })
@@ -122,7 +126,7 @@ async fn old_tokens_work_until_the_overlap_ends() {
     let world = World { dir, running };
     let clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
     rotate(&clients, &world.running.url("localhost")).await.expect("rotated");
-    let mut fresh = world.with_token(&world.let_in("user:admin").await.token);
+    let mut fresh = world.with_token(&world.invite_and_redeem("user:admin").await.token);
     world.admin().who_am_i(v1::Empty {}).await.expect("control: the old token works");
     let from_start = v1::ListEventsRequest { from: 1, follow: true };
     let mut events = world.admin().list_events(from_start).await.expect("follows").into_inner();
@@ -177,9 +181,9 @@ async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_key_signs_no_configuration_even_after_a_restore() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|config| config.databases.len() == 1).await;
+    edge.wait_until(|config| config.databases.len() == 1).await;
     writ_control_plane::backup::declare_restore(&world.dir.path().join("control"))
         .expect("declared");
     let url = world.running.url("localhost");
@@ -188,11 +192,11 @@ async fn a_retired_key_signs_no_configuration_even_after_a_restore() {
     assert!(clients.status(&url).await.epoch > 1_000, "control: the key is current");
 
     rotate(&clients, &url).await.expect("rotated");
-    clients.token = world.let_in("user:admin").await.token;
+    clients.token = world.invite_and_redeem("user:admin").await.token;
     clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
     edge.followed.identity.wait_for(|it| it.key_version == 2).await.expect("it runs");
     claim_epoch(&world, &edge, 2_000).await;
     let epoch = clients.status(&url).await.epoch;
     assert!(epoch < 2_000);
-    edge.until(|config| config.epoch.0 == epoch).await;
+    edge.wait_until(|config| config.epoch.0 == epoch).await;
 }

@@ -71,7 +71,9 @@ impl IngestService for Lake {
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
-        let peer = request.peer_certs().and_then(|c| c.first().and_then(CertificateSubject::of));
+        let peer = request
+            .peer_certs()
+            .and_then(|c| c.first().and_then(CertificateSubject::from_certificate));
         let mut held = self.0.lock();
         let source = request.into_inner().source;
         let ChainState { seq, chain } = held.chain(&source);
@@ -150,8 +152,8 @@ impl ControlLogService for Lake {
 
 /// Returns a listener and an enrolled identity for a lake. The listener does not answer until
 /// [`serve`] is called.
-pub(crate) async fn place(world: &World) -> (TcpListener, NodeIdentity) {
-    let node = world.node("lake-1", v1::NodeKind::Lake).await;
+pub(crate) async fn bind_and_enroll(world: &World) -> (TcpListener, NodeIdentity) {
+    let node = world.node_config("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&node).await.expect("enrolled");
     (TcpListener::bind("127.0.0.1:0").await.expect("bound"), identity)
 }
@@ -173,6 +175,6 @@ pub(crate) fn address(listener: &TcpListener) -> String {
 }
 
 /// Waits until the lake has event `last` in a stream.
-pub(crate) async fn recorded(lake: &Lake, source: &str, last: u64) {
+pub(crate) async fn wait_for_event(lake: &Lake, source: &str, last: u64) {
     eventually(|| async { (lake.0.lock().chain(source).seq >= last).then_some(()) }).await;
 }

@@ -25,12 +25,12 @@ async fn events(world: &World) -> Vec<v1::Event> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_forgets_nothing() {
+async fn restart_preserves_the_event_log_and_the_ca() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     let before = events(&world).await;
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
     let world = world.restart(None).await;
@@ -39,7 +39,7 @@ async fn a_restart_forgets_nothing() {
     // The edge finds back with its old certificate, and the numbers go on.
     let applied = world.run(policies("permit(principal, action, resource);")).await;
     assert_eq!(applied.first_event, before.len() as u64 + 1);
-    edge.until(|c| c.epoch.0 >= applied.epoch).await;
+    edge.wait_until(|c| c.epoch.0 >= applied.epoch).await;
     // What is on the disk is a dense chain that folds to the same end.
     let after = events(&world).await;
     let World { dir, running } = world;
@@ -61,7 +61,7 @@ async fn a_restart_forgets_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_at_the_same_time_all_count_once() {
+async fn concurrent_commands_get_distinct_epochs_and_gapless_events() {
     let world = World::new().await;
     let before = events(&world).await.len();
     let mut running = tokio::task::JoinSet::new();
@@ -84,13 +84,13 @@ async fn commands_at_the_same_time_all_count_once() {
     assert_eq!(seqs, (1..=before as u64 + 40).collect::<Vec<_>>(), "dense");
 }
 
-pub(crate) fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("made");
     for entry in std::fs::read_dir(from).expect("readable") {
         let entry = entry.expect("an entry");
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &to);
+            copy_dir(&entry.path(), &to);
         } else if entry.file_name() != "LOCK" {
             std::fs::copy(entry.path(), to).expect("copied");
         }
@@ -98,14 +98,14 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_a_power_failure() {
+async fn acknowledged_commands_survive_a_power_failure() {
     let world = World::new().await;
     for n in 0..3 {
         let text = format!("// {n}");
         let done = world.run(policies(&text)).await;
         // What the disk has at this moment, without anything that the process still holds in memory.
         let dir = tempfile::tempdir().expect("a directory");
-        copy(&world.dir.path().join("control"), &dir.path().join("control"));
+        copy_dir(&world.dir.path().join("control"), &dir.path().join("control"));
         let running = World::start(&dir, 0, None).await.expect("started");
         let after = World { dir, running };
         let status = after.admin().cluster_status(v1::Empty {}).await.expect("status");
@@ -116,7 +116,7 @@ async fn what_was_acknowledged_is_there_after_a_power_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreign_keys_are_refused() {
+async fn startup_fails_if_the_signing_keys_do_not_match_the_log() {
     let world = World::new().await;
     let World { dir, running } = world;
     running.shutdown().await;
@@ -126,7 +126,7 @@ async fn foreign_keys_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_goes_back_revives_nothing() {
+async fn expired_join_token_stays_expired_when_the_clock_goes_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let ahead_ms = Arc::new(AtomicU64::new(0));
     let start = || {
@@ -139,8 +139,8 @@ async fn a_clock_that_goes_back_revives_nothing() {
         dir: tempfile::tempdir().expect("unused"),
         running: start().await.expect("started"),
     };
-    world.shop().await;
-    let node = |name| world.node(name, v1::NodeKind::Edge);
+    world.add_shop().await;
+    let node = |name| world.node_config(name, v1::NodeKind::Edge);
     let (in_time, late, later) = (node("edge-1").await, node("edge-2").await, node("edge-3").await);
     enroll_or_load(&in_time).await.expect("control: its token is good");
     ahead_ms.store(2 * 3_600_000, Ordering::Relaxed);
@@ -160,7 +160,7 @@ async fn a_clock_that_goes_back_revives_nothing() {
 
 /// A policy set can take seconds to compile. Other commands must not wait for it.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_waits_behind_policies_that_compile_slowly() {
+async fn policy_compilation_does_not_block_other_commands() {
     let (go, gate) = std::sync::mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let (begins, mut begun) = tokio::sync::mpsc::unbounded_channel();

@@ -20,23 +20,23 @@ use crate::world::*;
 
 const DAY: DurationMs = DurationMs::from_seconds(24 * 3_600);
 
-fn request(key: &KeyPair) -> String {
+fn signing_request(key: &KeyPair) -> String {
     let request = CertificateParams::default().serialize_request(key).expect("a request");
     request.pem().expect("pem")
 }
 
 fn renew(key: &KeyPair, name: &str) -> v1::RenewRequest {
-    v1::RenewRequest { csr_pem: request(key), name: name.to_owned() }
+    v1::RenewRequest { csr_pem: signing_request(key), name: name.to_owned() }
 }
 
 /// Replaces the node's certificate with the one that it would hold after being disconnected for
 /// `away`.
-fn age(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs) {
+fn age_certificate(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs) {
     let keys = world.dir.path().join("control/keys");
     let read = |file: &str| std::fs::read_to_string(keys.join(file)).expect(file);
     let ca = CertificateAuthority::load(&read("ca.pem"), &read("ca.key"), ports().random);
     let key = KeyPair::from_pem(&identity.key_pem).expect("a key");
-    let signing = SigningRequest::read(&request(&key)).expect("signed");
+    let signing = SigningRequest::from_pem(&signing_request(&key)).expect("signed");
     let subject = CertificateSubject::Node(NodeKind::Edge, name.parse().expect("id"));
     let then = Timestamp((ports().clock)().0 - i64::try_from(away.0).expect("days") * 1_000);
     let signed = ca.expect("the CA").sign(&signing, &subject, &["localhost".to_owned()], then);
@@ -44,15 +44,15 @@ fn age(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs)
     identity.expires_at = then.plus(EDGE_CERTIFICATE_VALID);
 }
 
-fn expire(world: &World, name: &str, identity: &mut NodeIdentity) {
-    age(world, name, identity, DurationMs(EDGE_CERTIFICATE_VALID.0 + DAY.0));
+fn expire_certificate(world: &World, name: &str, identity: &mut NodeIdentity) {
+    age_certificate(world, name, identity, DurationMs(EDGE_CERTIFICATE_VALID.0 + DAY.0));
 }
 
 /// The lake requires a valid certificate, as do clients that verify the server.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_is_good_for_weeks_without_a_control_plane() {
+async fn node_certificate_is_still_accepted_after_19_days_offline() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
     let serves = |identity: &NodeIdentity| {
@@ -61,19 +61,19 @@ async fn a_certificate_is_good_for_weeks_without_a_control_plane() {
         let key = KeyPair::from_pem(&identity.key_pem).expect("a key");
         async move { client.renew(renew(&key, "")).await }
     };
-    age(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
+    age_certificate(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
     serves(&identity).await.expect("it is good, and renewed on the next day");
-    expire(&world, "edge-1", &mut identity);
+    expire_certificate(&world, "edge-1", &mut identity);
     serves(&identity).await.expect_err("control: this one has ended");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_comes_back_after_its_certificate_expired() {
+async fn node_renews_an_expired_certificate_with_the_same_key() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
-    expire(&world, "edge-1", &mut identity);
+    expire_certificate(&world, "edge-1", &mut identity);
     let key = identity.key_pem.clone();
     let mut edge = Edge::start(config, identity);
     let fresh = edge.followed.identity.wait_for(|i| i.expires_at > (ports().clock)());
@@ -84,7 +84,7 @@ async fn a_node_comes_back_after_its_certificate_expired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_does_not_postpone_the_renewal_of_a_certificate() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
     // The follower renews before it connects, so a confirmed contact follows its decision.
@@ -95,16 +95,16 @@ async fn a_restart_does_not_postpone_the_renewal_of_a_certificate() {
         tokio::time::timeout(PATIENCE, contact).await.expect("in time").expect("connected");
         edge.followed.identity.borrow().expires_at > identity.expires_at
     };
-    age(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
+    age_certificate(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
     assert!(!is_renewed(&identity).await, "control: more than a third of its lifetime is left");
-    age(&world, "edge-1", &mut identity, DurationMs(21 * DAY.0));
+    age_certificate(&world, "edge-1", &mut identity, DurationMs(21 * DAY.0));
     assert!(is_renewed(&identity).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_certificate_only_the_enrolled_key_renews() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let edge = world.edge("edge-1").await;
     let own = KeyPair::from_pem(&edge.identity.key_pem).expect("a key");
     let mut anonymous = EdgeServiceClient::new(world.channel());
@@ -120,9 +120,9 @@ async fn without_a_certificate_only_the_enrolled_key_renews() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_join_token_counts_and_an_old_one_harms_nothing() {
+async fn node_re_enrols_with_a_new_join_token_and_ignores_a_used_or_invalid_one() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { mut config, identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
     assert_eq!(enroll_or_load(&config).await.expect("kept"), identity, "it was used already");
@@ -133,15 +133,15 @@ async fn a_new_join_token_counts_and_an_old_one_harms_nothing() {
     let fresh = enroll_or_load(&config).await.expect("enrolled");
     assert_ne!(fresh.certificate_pem, identity.certificate_pem);
     let mut edge = Edge::start(config, fresh);
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_machine_gets_a_living_nodes_name_only_by_a_token_for_that() {
+async fn taking_an_enrolled_nodes_name_requires_a_replacement_token() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let edge = world.edge("edge-1").await;
-    let mut other = world.node("edge-1", v1::NodeKind::Edge).await;
+    let mut other = world.node_config("edge-1", v1::NodeKind::Edge).await;
     other.data_dir = world.dir.path().join("other");
     let refused = enroll_or_load(&other).await.expect_err("a name that is taken");
     assert!(refused.to_string().contains("--replace edge-1"), "{refused}");
@@ -152,15 +152,15 @@ async fn another_machine_gets_a_living_nodes_name_only_by_a_token_for_that() {
     let refused = edge.client().renew(renew(&key, "edge-1")).await.expect_err("replaced");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     let mut replacement = Edge::start(other, identity);
-    replacement.until(|c| c.databases.len() == 1).await;
+    replacement.wait_until(|c| c.databases.len() == 1).await;
 }
 
 /// A copy of a node's files gives no lasting access. The name stays bound to the key, and a join
 /// token can replace that key.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_does_not_bring_the_name_to_another_key() {
+async fn valid_certificate_cannot_be_renewed_for_a_different_key() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     let (own, other) = (
         KeyPair::from_pem(&edge.identity.key_pem).expect("a key"),
@@ -171,11 +171,11 @@ async fn a_certificate_does_not_bring_the_name_to_another_key() {
         assert!(refused.message().contains("--replace edge-1"), "{refused}");
     }
     edge.client().renew(renew(&own, "edge-1")).await.expect("control: its own");
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     assert!(edge.followed.removed.borrow().is_none());
 }
 
-fn guesses(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
+fn usage_report(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
     let count = |(process, ahead, bits): &(&str, i64, u64)| v1::UsageCount {
         process: (*process).to_owned(),
         principal: "user:dana".into(),
@@ -187,7 +187,7 @@ fn guesses(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
 }
 
 /// Returns the counts in the next usage report that the edge receives.
-async fn told_guesses(edge: &mut Edge) -> Vec<(String, u64)> {
+async fn next_usage_counts(edge: &mut Edge) -> Vec<(String, u64)> {
     let next = async {
         loop {
             let command = edge.followed.commands.recv().await.expect("followed");
@@ -204,17 +204,17 @@ async fn told_guesses(edge: &mut Edge) -> Vec<(String, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_reports_what_is_its_own_to_report() {
+async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
     let world = World::new().await;
-    world.shop().await;
-    let lake = world.node("lake-1", v1::NodeKind::Lake).await;
+    world.add_shop().await;
+    let lake = world.node_config("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&lake).await.expect("enrolled");
     let mut lake = Edge::start(lake, identity);
-    lake.until(|c| c.epoch.0 > 0).await;
+    lake.wait_until(|c| c.epoch.0 > 0).await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     // A lake knows of no databases, sessions or approvals, whatever it says.
-    lake.followed.answers.usage(guesses(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
+    lake.followed.answers.usage(usage_report(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
     let mut client = lake.client();
     let classification = v1::DatabaseClassification { database: "shop".into(), columns: vec![] };
     let report = v1::ReportClassificationRequest { classification: Some(classification) };
@@ -234,12 +234,12 @@ async fn a_node_reports_what_is_its_own_to_report() {
     }
     // An edge says what it counted, and not what others did, or what is to come.
     let counts = [("edge-1/s-1", 0, 5), ("edge-2/s-1", 0, 900), ("edge-1/s-1", 4, 1 << 63)];
-    edge.followed.answers.usage(guesses(&counts));
-    assert_eq!(told_guesses(&mut edge).await, [("edge-1/s-1".to_owned(), 5)]);
+    edge.followed.answers.usage(usage_report(&counts));
+    assert_eq!(next_usage_counts(&mut edge).await, [("edge-1/s-1".to_owned(), 5)]);
 }
 
 /// Waits for the node's removal notice.
-async fn told(edge: &mut Edge) -> NodeRemoval {
+async fn wait_for_removal(edge: &mut Edge) -> NodeRemoval {
     let removed = edge.followed.removed.wait_for(Option::is_some);
     let removed = tokio::time::timeout(PATIENCE, removed).await.expect("in time").expect("told");
     removed.expect("removed")
@@ -250,19 +250,22 @@ fn holds_configuration(edge: &Edge) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_out_until_it_has_a_new_join_token() {
+async fn removed_node_drops_its_config_until_it_re_enrols_with_a_new_token() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut other = world.edge("edge-2").await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
-    other.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
+    other.wait_until(|c| c.databases.len() == 1).await;
     eventually(|| async {
         (holds_configuration(&edge) && holds_configuration(&other)).then_some(())
     })
     .await;
     let removed = world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
-    assert_eq!(told(&mut edge).await, NodeRemoval { event: removed.last_event, replaced: false });
+    assert_eq!(
+        wait_for_removal(&mut edge).await,
+        NodeRemoval { event: removed.last_event, replaced: false }
+    );
     assert!(!holds_configuration(&edge));
     // A restart serves nobody either, and does not ask for that.
     let Edge { mut config, identity, followed, .. } = edge;
@@ -285,40 +288,40 @@ async fn a_removed_node_is_out_until_it_has_a_new_join_token() {
     config.join_token = Some(world.join_token(v1::NodeKind::Edge, "prod").await);
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let mut edge = Edge::start(config, identity);
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     assert!(edge.followed.removed.borrow().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_hears_that_its_name_is_another_machines() {
+async fn node_replaced_while_offline_learns_of_it_on_reconnect() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
-    let mut other = world.node("edge-1", v1::NodeKind::Edge).await;
+    let mut other = world.node_config("edge-1", v1::NodeKind::Edge).await;
     other.data_dir = world.dir.path().join("other");
     other.join_token = Some(world.join_token_for(v1::NodeKind::Edge, "prod", "edge-1").await);
     let new = enroll_or_load(&other).await.expect("it takes the place");
     let mut edge = Edge::start(config.clone(), identity.clone());
-    assert!(told(&mut edge).await.replaced);
+    assert!(wait_for_removal(&mut edge).await.replaced);
     // One whose certificate has expired meanwhile hears it when it asks for another.
     drop(edge);
     std::fs::remove_file(config.data_dir.join("removed.pb")).expect("kept");
-    expire(&world, "edge-1", &mut identity);
+    expire_certificate(&world, "edge-1", &mut identity);
     let mut edge = Edge::start(config, identity);
-    assert!(told(&mut edge).await.replaced);
+    assert!(wait_for_removal(&mut edge).await.replaced);
     let mut replacement = Edge::start(other, new);
-    replacement.until(|c| c.databases.len() == 1).await;
+    replacement.wait_until(|c| c.databases.len() == 1).await;
     assert!(replacement.followed.removed.borrow().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removal_from_before_a_node_was_let_in_ends_nobody() {
+async fn node_ignores_a_removal_that_predates_its_enrolment() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
-    told(&mut edge).await;
+    wait_for_removal(&mut edge).await;
     let Edge { config, mut identity, followed, .. } = edge;
     drop(followed);
     // As if it had been let in again by an event that this control plane does not have (yet).
@@ -328,23 +331,23 @@ async fn a_removal_from_before_a_node_was_let_in_ends_nobody() {
     assert!(!config.data_dir.join("removed.pb").exists(), "forgotten");
     drop(edge);
     identity.event = let_in;
-    told(&mut Edge::start(config, identity)).await;
+    wait_for_removal(&mut Edge::start(config, identity)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lake_hears_at_once_who_is_enrolled() {
+async fn lake_learns_of_edge_enrolment_and_removal_without_a_new_epoch() {
     let world = World::new().await;
-    world.shop().await;
-    let config = world.node("lake-1", v1::NodeKind::Lake).await;
+    world.add_shop().await;
+    let config = world.node_config("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let mut lake = Edge::start(config, identity);
-    let before = lake.until(|c| c.nodes.len() == 1).await;
+    let before = lake.wait_until(|c| c.nodes.len() == 1).await;
     let edge = world.edge("edge-1").await;
-    let with = lake.until(|c| c.nodes.len() == 2).await;
+    let with = lake.wait_until(|c| c.nodes.len() == 2).await;
     assert!(with.nodes.values().all(|node| node.key.is_some()), "with its key");
     drop(edge);
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
-    let after = lake.until(|c| c.nodes.len() == 1).await;
+    let after = lake.wait_until(|c| c.nodes.len() == 1).await;
     assert_eq!(
         (with.epoch, after.epoch),
         (before.epoch, before.epoch),
@@ -353,9 +356,9 @@ async fn a_lake_hears_at_once_who_is_enrolled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_finds_under_its_name_in_the_lake_is_an_event() {
+async fn record_divergence_reported_by_an_edge_is_logged_as_an_event() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let edge = world.edge("edge-1").await;
     *edge.diverged.lock() = "record 7 is not the same".into();
     let status = eventually(|| async {
@@ -376,7 +379,7 @@ async fn what_a_node_finds_under_its_name_in_the_lake_is_an_event() {
 }
 
 /// Returns true if the node's server certificate is valid for `localhost` at time `at`.
-fn is_good(identity: &NodeIdentity, at: Timestamp) -> bool {
+fn is_certificate_valid(identity: &NodeIdentity, at: Timestamp) -> bool {
     let certificate = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes());
     let verifier = verifier(identity.ca_pem.as_bytes(), PeerRole::Edge).expect("a CA");
     let host = ServerName::try_from("localhost").expect("a name");
@@ -388,11 +391,11 @@ fn is_good(identity: &NodeIdentity, at: Timestamp) -> bool {
 /// The environment's staleness rule for a two-day-old configuration is enforced per statement at
 /// the edge, and is not tested here.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_days_without_a_control_plane_need_no_hand() {
+async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    let before = edge.until(|c| c.databases.len() == 1).await;
+    let before = edge.wait_until(|c| c.databases.len() == 1).await;
     let kept = edge.config.data_dir.join("heard.pb");
     eventually(|| async { kept.exists().then_some(()) }).await;
     let World { dir, running } = world;
@@ -407,7 +410,8 @@ async fn two_days_without_a_control_plane_need_no_hand() {
     // It starts anew without anybody to ask.
     let identity = enroll_or_load(&config).await.expect("on its disk");
     assert!(
-        is_good(&identity, later()) && !is_good(&identity, later().plus(EDGE_CERTIFICATE_VALID))
+        is_certificate_valid(&identity, later())
+            && !is_certificate_valid(&identity, later().plus(EDGE_CERTIFICATE_VALID))
     );
     let mut edge = Edge::start_at(config, identity, later.clone());
     assert_eq!(*edge.followed.config.borrow().clone(), *before, "it goes on with what it had");
@@ -418,7 +422,7 @@ async fn two_days_without_a_control_plane_need_no_hand() {
     let running = World::start(&dir, port, None).await.expect("it is back");
     let world = World { dir, running };
     world.run(policies("permit(principal, action, resource);")).await;
-    edge.until(|c| c.policies.len() == 1).await;
+    edge.wait_until(|c| c.policies.len() == 1).await;
     let is_young = |heard: &LastContact| later().since(heard.by(later())) < DurationMs(60_000);
     let heard = edge.followed.last_heard.wait_for(is_young);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");

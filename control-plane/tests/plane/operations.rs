@@ -6,7 +6,7 @@ use writ_proto::v1::command::Command;
 
 use crate::world::*;
 
-fn live(session: &str) -> v1::LiveSession {
+fn live_session(session: &str) -> v1::LiveSession {
     v1::LiveSession {
         session: session.into(),
         principal: "user:dana".into(),
@@ -16,12 +16,12 @@ fn live(session: &str) -> v1::LiveSession {
 }
 
 /// Answers as an edge with the session `s-1`, and forwards the commands that it receives to `told`.
-async fn serve(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
+async fn run_fake_edge(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
     while let Some(command) = edge.followed.commands.recv().await {
         match command.clone() {
             NodeCommand::ListSessions(v1::ListSessions { number, session, texts_of: _ }) => {
                 let there = session.is_empty() || session == "s-1";
-                let sessions = if there { vec![live("s-1")] } else { Vec::new() };
+                let sessions = if there { vec![live_session("s-1")] } else { Vec::new() };
                 let answer = v1::LiveSessions { number, sessions, omitted_sessions: 0 };
                 edge.followed.answers.sessions(answer);
             }
@@ -51,13 +51,13 @@ async fn killed_events(world: &World) -> Vec<v1::Event> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_are_asked_for_at_their_edges_and_ended_there() {
+async fn sessions_are_listed_and_killed_through_their_edge() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.epoch.0 > 0).await;
+    edge.wait_until(|c| c.epoch.0 > 0).await;
     let (told, mut orders) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(serve(edge, told));
+    tokio::spawn(run_fake_edge(edge, told));
     let mut admin = world.admin();
     let list = v1::ListSessionsRequest::default();
     let listed = admin.list_sessions(list.clone()).await.expect("listed").into_inner();
@@ -86,9 +86,9 @@ async fn sessions_are_asked_for_at_their_edges_and_ended_there() {
 
 /// A compromised edge claims to have, and to have ended, every session that it is asked about.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_ended_whoever_else_claims_it() {
+async fn kill_reaches_every_edge_of_the_environment_that_claims_the_session() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let dev = v1::Environment {
         name: "dev".into(),
         staleness_max_ms: 60_000,
@@ -97,16 +97,16 @@ async fn a_session_is_ended_whoever_else_claims_it() {
         logins: None,
     };
     world.run(Command::AddEnvironment(v1::AddEnvironment { environment: Some(dev) })).await;
-    let mut config = world.node("a-dev", v1::NodeKind::Edge).await;
+    let mut config = world.node_config("a-dev", v1::NodeKind::Edge).await;
     config.environment = Some("dev".parse().expect("id"));
     config.join_token = Some(world.join_token(v1::NodeKind::Edge, "dev").await);
     let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
     let elsewhere = Edge::start(config, identity);
     let mut orders = Vec::new();
     for mut edge in [elsewhere, world.edge("b-thief").await, world.edge("edge-1").await] {
-        edge.until(|c| c.epoch.0 > 0).await;
+        edge.wait_until(|c| c.epoch.0 > 0).await;
         let (told, heard) = tokio::sync::mpsc::unbounded_channel();
-        tokio::spawn(serve(edge, told));
+        tokio::spawn(run_fake_edge(edge, told));
         orders.push(heard);
     }
     let mut admin = world.admin();
@@ -124,13 +124,13 @@ async fn a_session_is_ended_whoever_else_claims_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_not_sees_no_sessions_no_texts_and_ends_none() {
+async fn listing_sessions_seeing_their_sql_and_killing_them_need_permission() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.epoch.0 > 0).await;
+    edge.wait_until(|c| c.epoch.0 > 0).await;
     let (told, mut orders) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(serve(edge, told));
+    tokio::spawn(run_fake_edge(edge, told));
     let list = v1::ListSessionsRequest::default();
     let mut dana = world.person("user:dana", &["developers"], "").await;
     let refused = dana.list_sessions(list.clone()).await.expect_err("not theirs to know");
@@ -148,11 +148,11 @@ async fn who_may_not_sees_no_sessions_no_texts_and_ends_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_says_nothing_is_named() {
+async fn session_list_reports_unresponsive_and_disconnected_edges() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut silent = world.edge("edge-1").await;
-    silent.until(|c| c.epoch.0 > 0).await;
+    silent.wait_until(|c| c.epoch.0 > 0).await;
     let away = world.edge("edge-2").await;
     drop(away);
     let list = |edge: &str| v1::ListSessionsRequest { edge: edge.into() };
@@ -182,9 +182,9 @@ async fn next_drain(edge: &mut Edge) -> v1::Drain {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_hears_of_its_drain_at_once_and_whenever_it_connects() {
+async fn edge_receives_its_drain_status_on_change_and_on_connect() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     assert!(!next_drain(&mut edge).await.draining, "said when it connects");
     let id = || "edge-1".to_owned();
@@ -195,7 +195,7 @@ async fn an_edge_hears_of_its_drain_at_once_and_whenever_it_connects() {
     assert_eq!((said.by.as_str(), said.reason.as_str()), ("user:admin", "new kernel"));
     // Something else changes: nothing is said again.
     world.run(policies("permit(principal, action, resource);")).await;
-    let mut again = edge.again().await;
+    let mut again = edge.restart().await;
     let said = next_drain(&mut again).await;
     assert!(said.draining && said.ends_in_ms <= 60_000, "a restart forgets nothing: {said:?}");
     world.run(Command::ResumeEdge(v1::ResumeEdge { id: id() })).await;

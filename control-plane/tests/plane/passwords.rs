@@ -13,7 +13,7 @@ use crate::world::*;
 const STORED: [u8; KEY_BYTES] = [0x5a; KEY_BYTES];
 const SERVER: [u8; KEY_BYTES] = [0xa5; KEY_BYTES];
 
-fn set(id: &str, key_bytes: usize) -> Command {
+fn set_password(id: &str, key_bytes: usize) -> Command {
     let keys = v1::PasswordKeys {
         stored_key: STORED[..key_bytes].to_vec(),
         server_key: SERVER[..key_bytes].to_vec(),
@@ -29,16 +29,16 @@ async fn list(client: &mut Admin) -> v1::ListPasswordsReply {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_get_the_keys_and_the_log_does_not() {
+async fn password_keys_reach_edges_but_are_not_logged_in_plaintext() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("service:batch", &[], "").await;
     let mut edge = world.edge("edge-1").await;
-    let before = edge.until(|config| !config.databases.is_empty()).await;
+    let before = edge.wait_until(|config| !config.databases.is_empty()).await;
     assert!(before.passwords.is_empty() && before.mock_salts.is_none());
     assert!(list(&mut world.admin()).await.salt.is_empty());
-    world.run(set("service:batch", KEY_BYTES)).await;
-    let held = edge.until(|config| !config.passwords.is_empty()).await;
+    world.run(set_password("service:batch", KEY_BYTES)).await;
+    let held = edge.wait_until(|config| !config.passwords.is_empty()).await;
     let passwords = &held.passwords[&"service:batch".parse().expect("id")];
     assert_eq!(passwords.salt, [3; SALT_BYTES]);
     assert_eq!(passwords.keys[0].stored_key, Secret::new(STORED));
@@ -47,7 +47,7 @@ async fn edges_get_the_keys_and_the_log_does_not() {
     // The same after a start, and on another edge: two of them would tell who has a password.
     let world = world.restart(None).await;
     let mut other = world.edge("edge-2").await;
-    let on_other = other.until(|config| !config.passwords.is_empty()).await;
+    let on_other = other.wait_until(|config| !config.passwords.is_empty()).await;
     assert_eq!(on_other.mock_salts, Some(salts));
     assert_eq!(on_other.passwords, held.passwords);
     let status = list(&mut world.admin()).await;
@@ -62,52 +62,53 @@ async fn edges_get_the_keys_and_the_log_does_not() {
     assert!(set.payload_json.contains("03030303"), "control: {}", set.payload_json);
     let remove = v1::RemovePassword { id: "service:batch".into(), number: 1 };
     world.run(Command::RemovePassword(remove)).await;
-    other.until(|config| config.passwords.is_empty()).await;
+    other.wait_until(|config| config.passwords.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_get_the_keys_of_their_own_environment_alone() {
+async fn edges_receive_only_the_passwords_of_their_environment() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.person("service:batch", &[], "").await;
-    world.run(set("service:batch", KEY_BYTES)).await;
-    let dev = v1::Environment { name: "dev".into(), staleness_max_ms: 60_000, ..fresh() };
+    world.run(set_password("service:batch", KEY_BYTES)).await;
+    let dev =
+        v1::Environment { name: "dev".into(), staleness_max_ms: 60_000, ..base_environment() };
     world.run(Command::AddEnvironment(v1::AddEnvironment { environment: Some(dev) })).await;
-    let mut config = world.node("edge-2", v1::NodeKind::Edge).await;
+    let mut config = world.node_config("edge-2", v1::NodeKind::Edge).await;
     config.environment = Some("dev".parse().expect("id"));
     config.join_token = Some(world.join_token(v1::NodeKind::Edge, "dev").await);
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let mut stranger = Edge::start(config, identity);
-    let held = stranger.until(|config| config.environment.is_some()).await;
+    let held = stranger.wait_until(|config| config.environment.is_some()).await;
     assert!(held.passwords.is_empty(), "one that serves others could test guesses");
     let mut own = world.edge("edge-1").await;
-    own.until(|config| config.passwords.len() == 1).await;
+    own.wait_until(|config| config.passwords.len() == 1).await;
     // With two environments it is said which ones.
-    let refused = submit(&mut world.admin(), set("service:batch", KEY_BYTES)).await;
+    let refused = submit(&mut world.admin(), set_password("service:batch", KEY_BYTES)).await;
     let refused = refused.expect_err("which one?");
     assert!(refused.message().contains("--environment: dev, prod"), "{refused}");
-    let mut there = set("service:batch", KEY_BYTES);
+    let mut there = set_password("service:batch", KEY_BYTES);
     if let Command::SetPassword(set) = &mut there {
         set.environments = vec!["dev".into()];
     }
     world.run(there).await;
-    stranger.until(|config| config.passwords.len() == 1).await;
+    stranger.wait_until(|config| config.passwords.len() == 1).await;
     let listed = list(&mut world.admin()).await.passwords;
     let places: Vec<&[String]> = listed.iter().map(|p| p.environments.as_slice()).collect();
     assert_eq!(places, [["prod"], ["dev"]]);
 }
 
-fn fresh() -> v1::Environment {
+fn base_environment() -> v1::Environment {
     v1::Environment { when_stale: v1::WhenStale::Refuse.into(), ..v1::Environment::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_key_is_refused() {
+async fn malformed_password_keys_and_non_admin_callers_are_refused() {
     let world = World::new().await;
     let mut batch = world.person("service:batch", &[], "").await;
-    let refused = submit(&mut world.admin(), set("service:batch", KEY_BYTES - 1)).await;
+    let refused = submit(&mut world.admin(), set_password("service:batch", KEY_BYTES - 1)).await;
     assert_eq!(refused.expect_err("refused").code(), Code::InvalidArgument);
-    let refused = submit(&mut batch, set("service:batch", KEY_BYTES)).await;
+    let refused = submit(&mut batch, set_password("service:batch", KEY_BYTES)).await;
     assert_eq!(refused.expect_err("refused").code(), Code::PermissionDenied, "its own");
     let request = v1::ListPasswordsRequest { id: "service:batch".into() };
     let refused = batch.list_passwords(request).await.expect_err("refused");

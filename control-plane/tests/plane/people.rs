@@ -8,7 +8,7 @@ use writ_proto::v1::command::Command;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_administrator_is_known() {
+async fn new_cluster_has_an_administrator_and_a_single_leading_node() {
     let world = World::new().await;
     let me = world.admin().who_am_i(v1::Empty {}).await.expect("known").into_inner();
     let principal = me.principal.expect("a principal");
@@ -22,7 +22,7 @@ async fn the_first_administrator_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_good_token_nothing_is_said() {
+async fn missing_forged_and_disabled_users_tokens_are_unauthenticated() {
     let world = World::new().await;
     let mut forged = world.admin_token();
     let last = if forged.ends_with("AA") { "BB" } else { "AA" };
@@ -41,9 +41,9 @@ async fn without_a_good_token_nothing_is_said() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_group_has_its_rights() {
+async fn developers_dbas_and_auditors_can_make_only_their_permitted_calls() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut dana = world.person("user:dana", &["developers"], "").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
     let mut ada = world.person("user:ada", &["auditors"], "").await;
@@ -123,7 +123,7 @@ pub(crate) fn approve(waiting: &tonic::Status) -> Command {
     })
 }
 
-fn a_ca() -> String {
+fn generate_ca_pem() -> String {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("a key");
@@ -131,14 +131,14 @@ fn a_ca() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_trusts_their_own_ca_for_everybody() {
+async fn trusting_a_client_ca_requires_a_second_administrator() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     let mut audrey = world.person("user:audrey", &["auditors"], "").await;
     let mut bob = world.person("user:bob", &["admins"], "").await;
     let mut ada = world.person("user:ada", &["admins"], "").await;
-    let ca_pem = a_ca();
+    let ca_pem = generate_ca_pem();
     let certificates =
         v1::ClientCertificates { ca_pem: ca_pem.clone(), names: v1::CertificateNames::Uri.into() };
     let environment = v1::Environment {
@@ -164,7 +164,7 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
     let refused = submit(&mut ada, approve(&waiting)).await.expect_err("herself");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     submit(&mut bob, approve(&waiting)).await.expect("approved");
-    edge.until(|config| trusted(config).as_deref() == Some(ca_pem.as_str())).await;
+    edge.wait_until(|config| trusted(config).as_deref() == Some(ca_pem.as_str())).await;
 }
 
 /// Logins use the same path: a repeated request id must not skip a decision or its event.

@@ -8,18 +8,18 @@ use writ_model::Timestamp;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::lasting::copy;
+use crate::lasting::copy_dir;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
+async fn declared_restore_adopts_the_edges_revocations_and_passes_its_epoch() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.add("user:dana", &["developers"], "").await;
     world.add("user:eve", &["developers"], "").await;
     let mut edge = world.edge("edge-1").await;
     let old = tempfile::tempdir().expect("a directory");
-    copy(&world.dir.path().join("control"), &old.path().join("control"));
+    copy_dir(&world.dir.path().join("control"), &old.path().join("control"));
     for n in 0..5 {
         world.run(policies(&format!("// {n}"))).await;
     }
@@ -27,7 +27,7 @@ async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
     let eve = v1::DisablePrincipal { id: "user:eve".into() };
     world.run(Command::DisablePrincipal(eve)).await;
     let last = world.run(policies("// the last one")).await.epoch;
-    edge.until(|config| config.epoch.0 == last).await;
+    edge.wait_until(|config| config.epoch.0 == last).await;
     let port = world.running.address.port();
     world.running.shutdown().await;
     let running = World::start(&old, port, None).await.expect("restored");
@@ -43,7 +43,7 @@ async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
     assert_eq!((in_force.get_ref().files.len(), edge.followed.config.borrow().epoch.0), (0, last));
     declare_restore(&world.dir.path().join("control")).expect("declared");
     let dana = "user:dana".parse().expect("an id");
-    let config = edge.until(|config| config.principals[&dana].disabled).await;
+    let config = edge.wait_until(|config| config.principals[&dana].disabled).await;
     assert!(config.epoch.0 > last, "{} and not {last}", config.epoch);
     // Without the lake nobody gets more rights than the edge knows of, and what is missing is listed.
     let eve = "user:eve".parse().expect("an id");
@@ -67,16 +67,16 @@ async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
 /// Commands submitted before an edge reconnects can advance the epoch past the one that the edge
 /// holds.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_that_comes_late_still_says_what_the_copy_lacks() {
+async fn late_edge_restores_lost_revocations_even_after_its_epoch_was_passed() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     world.add("user:eve", &["developers"], "").await;
     let mut edge = world.edge("edge-1").await;
     let old = tempfile::tempdir().expect("a directory");
-    copy(&world.dir.path().join("control"), &old.path().join("control"));
+    copy_dir(&world.dir.path().join("control"), &old.path().join("control"));
     let eve = v1::DisablePrincipal { id: "user:eve".into() };
     let last = world.run(Command::DisablePrincipal(eve)).await.epoch;
-    edge.until(|config| config.epoch.0 == last).await;
+    edge.wait_until(|config| config.epoch.0 == last).await;
     let port = world.running.address.port();
     world.running.shutdown().await;
     let Edge { config, identity, followed, .. } = edge;
@@ -89,17 +89,17 @@ async fn an_edge_that_comes_late_still_says_what_the_copy_lacks() {
         now = world.run(policies(&format!("// {now}"))).await.epoch;
     }
     let mut edge = Edge::start(config, identity);
-    let config = edge.until(|config| config.epoch.0 > now).await;
+    let config = edge.wait_until(|config| config.epoch.0 > now).await;
     let eve = "user:eve".parse().expect("an id");
     assert!(config.principals[&eve].disabled, "control: not in the copy");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_plane_that_is_not_obeyed_counts_as_silent() {
+async fn edge_does_not_refresh_its_last_contact_while_it_rejects_the_config() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|config| config.databases.len() == 1).await;
+    edge.wait_until(|config| config.databases.len() == 1).await;
     *edge.reject.lock() = Some("it cannot be applied".into());
     let refused = world.run(policies("permit(principal, action, resource);")).await.epoch;
     eventually(|| async {

@@ -16,7 +16,7 @@ use crate::world::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lake_gets_every_event_once() {
     let world = World::new().await;
-    let (listener, identity) = place(&world).await;
+    let (listener, identity) = bind_and_enroll(&world).await;
     let lake = Lake::default();
     // The lake is not there yet: the control plane goes on and tries again.
     let world = world.restart(Some(address(&listener))).await;
@@ -25,7 +25,7 @@ async fn the_lake_gets_every_event_once() {
     let mut last = 0;
     for n in 0..10 {
         last = world.run(policies(&format!("// {n}"))).await.last_event;
-        recorded(&lake, OWN, last).await;
+        wait_for_event(&lake, OWN, last).await;
     }
     let held = lake.0.lock();
     assert_eq!(held.chain(OWN).seq, last);
@@ -44,9 +44,9 @@ async fn the_lake_gets_every_event_once() {
 /// The shipping position is saved so that a restart need not reread the log. The position that the
 /// lake reports still takes precedence.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lake_that_lost_everything_gets_it_again() {
+async fn all_events_are_shipped_again_to_an_empty_lake() {
     let world = World::new().await;
-    let (listener, identity) = place(&world).await;
+    let (listener, identity) = bind_and_enroll(&world).await;
     let first = Lake::default();
     let place = address(&listener);
     serve(&first, listener, &identity);
@@ -62,7 +62,8 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     running.shutdown().await;
     let store =
         RaftStore::open(&dir.path().join("control/raft"), Durability::Synced).expect("opened");
-    let kept = String::from_utf8(store.shipped().expect("read").expect("kept")).expect("a text");
+    let kept =
+        String::from_utf8(store.shipping_position().expect("read").expect("kept")).expect("a text");
     assert!(kept.starts_with(&format!(r#"["control-plane:1",{last},"#)), "{kept}");
     drop(store);
     let (empty, listener) =
@@ -70,16 +71,16 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     let place = address(&listener);
     serve(&empty, listener, &identity);
     let running = World::start(&dir, port, Some(place)).await.expect("started again");
-    recorded(&empty, OWN, last).await;
+    wait_for_event(&empty, OWN, last).await;
     assert_eq!(empty.0.lock().records.first().expect("records").seq, 1);
     drop(running);
 }
 
 /// All node certificates come from one CA, and nodes on one machine share their host names.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_passes_for_no_other_plane() {
+async fn edge_certificate_cannot_impersonate_a_lake_or_the_control_plane() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let (edge, impostor) = (world.edge("edge-1").await, world.edge("edge-2").await);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let url = format!("https://{}", address(&listener));
@@ -96,13 +97,13 @@ async fn an_edge_passes_for_no_other_plane() {
     ask(PeerRole::Edge).await.expect("it is reached as what it is");
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("readable") {
         let entry = entry.expect("an entry");
         let there = to.join(entry.file_name());
         match entry.file_type().expect("a type").is_dir() {
-            true => copy(&entry.path(), &there),
+            true => copy_dir(&entry.path(), &there),
             false => drop(std::fs::copy(entry.path(), there).expect("copied")),
         }
     }
@@ -111,10 +112,10 @@ fn copy(from: &Path, to: &Path) {
 /// When an older copy replaces the log, the lake records the replacement and all later events. The
 /// same holds when the newer log is put back.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replaced_log_is_recorded_and_says_so() {
+async fn replaced_log_ships_to_a_separate_stream_and_reports_divergence() {
     const SECOND: &str = "control-plane:1#2";
     let world = World::new().await;
-    let (listener, identity) = place(&world).await;
+    let (listener, identity) = bind_and_enroll(&world).await;
     let (lake, address) = (Lake::default(), address(&listener));
     serve(&lake, listener, &identity);
     // Keeps a copy of the log as `keep`, and goes on with another one.
@@ -123,10 +124,10 @@ async fn a_replaced_log_is_recorded_and_says_so() {
         let port = running.address.port();
         running.shutdown().await;
         let data = dir.path().join("control");
-        copy(&data, &dir.path().join(keep));
+        copy_dir(&data, &dir.path().join(keep));
         if let Some(other) = with {
             std::fs::remove_dir_all(&data).expect("removed");
-            copy(&dir.path().join(other), &data);
+            copy_dir(&dir.path().join(other), &data);
         }
         let running = World::start(&dir, port, Some(address.clone())).await.expect("started");
         World { dir, running }
@@ -137,23 +138,23 @@ async fn a_replaced_log_is_recorded_and_says_so() {
     };
     let world = replace(world, "old", None).await;
     let last = world.run(policies("// late")).await.last_event;
-    recorded(&lake, OWN, last).await;
+    wait_for_event(&lake, OWN, last).await;
     assert_eq!(status(&world).await.diverged, "", "the control");
 
     let world = replace(world, "late", Some("old")).await;
     let acted = world.run(policies("// unseen")).await.last_event;
-    recorded(&lake, SECOND, acted).await;
-    eventually(|| async { is_said(&lake, SECOND).then_some(()) }).await;
+    wait_for_event(&lake, SECOND, acted).await;
+    eventually(|| async { has_divergence_event(&lake, SECOND).then_some(()) }).await;
     let said = status(&world).await;
     assert!(said.diverged.contains("another copy") && said.lake_problem.is_empty(), "{said:?}");
 
     let world = replace(world, "old again", Some("late")).await;
-    eventually(|| async { is_said(&lake, OWN).then_some(()) }).await;
+    eventually(|| async { has_divergence_event(&lake, OWN).then_some(()) }).await;
     assert!(status(&world).await.diverged.contains(SECOND));
     assert_eq!(lake.0.lock().chain(OWN).seq, last + 1, "that, and nothing else");
 }
 
 /// Returns true if the stream has exactly one `records_diverged` event.
-fn is_said(lake: &Lake, source: &str) -> bool {
+fn has_divergence_event(lake: &Lake, source: &str) -> bool {
     lake.0.lock().kinds(source).iter().filter(|kind| *kind == "records_diverged").count() == 1
 }

@@ -36,7 +36,7 @@ async fn expires_at(client: &mut Admin) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_are_for_oneself_and_ones_agents() {
+async fn user_can_issue_tokens_only_for_themselves_and_their_agents() {
     let world = World::new().await;
     let mut dana = world.person("user:dana", &["developers"], "").await;
     world.add("user:eve", &["developers"], "").await;
@@ -79,7 +79,7 @@ async fn tokens_are_for_oneself_and_ones_agents() {
 /// A client that misses a reply retries with the same idempotency key. The key must not return the
 /// reply to a different request.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_stands_for_its_own_request_alone() {
+async fn reused_request_id_does_not_replay_the_reply_to_a_different_request() {
     let world = World::new().await;
     let mut dana = world.person("user:dana", &["developers"], "").await;
     world.add("agent:copilot", &[], "user:dana").await;
@@ -101,7 +101,7 @@ async fn an_answer_stands_for_its_own_request_alone() {
 /// A replayed reply is as old as the original, so it must not revive anything that has since been
 /// revoked.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_comes_again_brings_nothing_back() {
+async fn retried_token_request_fails_after_revocation_or_loss_of_rights() {
     let world = World::new().await;
     world.add("service:batch", &[], "").await;
     world.add("user:first", &["admins"], "").await;
@@ -140,7 +140,7 @@ async fn an_answer_that_comes_again_brings_nothing_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_is_the_same_when_it_is_asked_for_again() {
+async fn retried_invite_returns_the_same_invitation() {
     let world = World::new().await;
     world.add("user:eve", &["developers"], "").await;
     let mut admin = world.admin();
@@ -156,7 +156,7 @@ async fn an_invitation_is_the_same_when_it_is_asked_for_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_token_is_traded_for_a_longer_or_a_wider_one() {
+async fn token_exchange_cannot_extend_lifetime_or_widen_scope() {
     let world = World::new().await;
     let mut dana = world.person("user:dana", &["developers"], "").await;
     world.add("agent:copilot", &[], "user:dana").await;
@@ -187,7 +187,7 @@ async fn no_token_is_traded_for_a_longer_or_a_wider_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_for_edges_or_lakes_is_nothing_to_the_control_plane() {
+async fn control_plane_rejects_tokens_issued_for_edges_or_lakes() {
     let world = World::new().await;
     let mut dana = world.person("user:dana", &["admins"], "").await;
     for audience in ["edge/prod", "lake"] {
@@ -199,7 +199,7 @@ async fn a_password_for_edges_or_lakes_is_nothing_to_the_control_plane() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_disabled_comes_back_without_its_tokens() {
+async fn old_tokens_stay_invalid_after_a_user_is_re_enabled() {
     let world = World::new().await;
     let mut stolen = world.person("user:dana", &["developers"], "").await;
     world.add("agent:copilot", &[], "user:dana").await;
@@ -218,7 +218,7 @@ async fn what_was_disabled_comes_back_without_its_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_followed_stream_ends_with_the_right_to_it() {
+async fn event_stream_ends_when_the_reader_loses_permission() {
     let world = World::new().await;
     for (id, end) in [
         ("user:ada", Command::SetGroups(v1::SetGroups { id: "user:ada".into(), groups: vec![] })),
@@ -247,9 +247,9 @@ async fn a_followed_stream_ends_with_the_right_to_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_databases_are_is_for_administrators() {
+async fn only_administrators_see_database_connection_details() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let listed = async |client: &mut Admin| {
         client.list_databases(v1::Empty {}).await.expect("listed").into_inner().databases
     };
@@ -276,9 +276,9 @@ async fn where_databases_are_is_for_administrators() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn auditors_read_the_log_without_where_databases_are() {
+async fn auditors_read_events_with_database_connection_details_redacted() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut auditor = world.person("user:audrey", &["auditors"], "").await;
     let whole = events(&mut world.admin()).await;
     let read = events(&mut auditor).await;
@@ -300,7 +300,7 @@ async fn auditors_read_the_log_without_where_databases_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_lets_one_machine_in() {
+async fn invitation_registers_the_login_key_of_exactly_one_machine() {
     let world = World::new().await;
     world.add("user:dana", &["developers"], "").await;
     let request = || v1::InviteRequest { principal: "user:dana".into(), valid_ms: 0 };
@@ -315,7 +315,7 @@ async fn an_invitation_lets_one_machine_in() {
     }
     // From now on it logs itself in, and nobody else.
     let log_in = async |machine: &Machine, who: &str, purpose| {
-        world.nobody().log_in(machine.proof(who, purpose)).await.map_err(|s| s.code())
+        world.anonymous_client().log_in(machine.proof(who, purpose)).await.map_err(|s| s.code())
     };
     log_in(&hers, "user:dana", ProofPurpose::Login).await.expect("a new session");
     let refused = Some(Code::Unauthenticated);
@@ -336,7 +336,7 @@ async fn an_invitation_lets_one_machine_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_way_back_is_on_the_control_planes_machine_and_in_the_log() {
+async fn machine_proof_recovers_admin_access_with_a_logged_invitation() {
     let world = World::new().await;
     let admin = "user:admin".parse().expect("an id");
     let data_dir = world.dir.path().join("control");
@@ -360,14 +360,14 @@ async fn the_way_back_is_on_the_control_planes_machine_and_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_was_given_is_listed_and_ended() {
+async fn issued_token_can_be_listed_and_revoked_by_its_issuer() {
     let world = World::new().await;
-    world.shop().await;
+    world.add_shop().await;
     let mut dana = world.person("user:dana", &["developers"], "").await;
     let mut eve = world.person("user:eve", &["developers"], "").await;
     world.add("agent:copilot", &[], "user:dana").await;
     let mut edge = world.edge("edge-1").await;
-    edge.until(|c| c.databases.len() == 1).await;
+    edge.wait_until(|c| c.databases.len() == 1).await;
     let mut given = Vec::new();
     for audience in ["edge/prod", "control-plane"] {
         given.push(
@@ -397,7 +397,7 @@ async fn a_token_that_was_given_is_listed_and_ended() {
         submit(&mut eve, revoke.clone()).await.expect_err("not hers to end");
         submit(&mut dana, revoke).await.expect("ended");
     }
-    let config = edge.until(|c| c.revoked_tokens.len() == 2).await;
+    let config = edge.wait_until(|c| c.revoked_tokens.len() == 2).await;
     assert_eq!(verify(&config).expect_err("it is over"), TokenError::Ended);
     assert_eq!(before.stands(&*config), Err(TokenError::Ended), "and what it opened");
     let refused = world.with_token(&given[1]).who_am_i(v1::Empty {}).await.expect_err("over");

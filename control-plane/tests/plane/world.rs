@@ -129,8 +129,8 @@ impl World {
         let known = self.admin().list_identities(v1::Empty {}).await.expect("listed").into_inner();
         let known = known.principals.into_iter().find(|p| p.id == id).expect("known");
         let by = match id.split_once(':') {
-            Some(("user", _)) => return self.let_in(id).await.token,
-            Some(("agent", _)) => self.let_in(&known.on_behalf_of).await.token,
+            Some(("user", _)) => return self.invite_and_redeem(id).await.token,
+            Some(("agent", _)) => self.invite_and_redeem(&known.on_behalf_of).await.token,
             _ => self.admin_token(),
         };
         let request = token_for(id, "control-plane");
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Invites a user and redeems the invitation.
-    pub(crate) async fn let_in(&self, id: &str) -> v1::LogInReply {
+    pub(crate) async fn invite_and_redeem(&self, id: &str) -> v1::LogInReply {
         let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
         let invited = self.admin().invite(request).await.expect("invited").into_inner();
         self.redeem(&invited.invitation, &Machine::new()).await.expect("let in")
@@ -152,17 +152,17 @@ impl World {
     ) -> Result<v1::LogInReply, Status> {
         let (invitation, public_key) = (invitation.to_owned(), machine.public_key());
         let request = v1::UseInvitationRequest { invitation, public_key };
-        let reply = self.nobody().use_invitation(request).await;
+        let reply = self.anonymous_client().use_invitation(request).await;
         reply.map(tonic::Response::into_inner)
     }
 
     /// Returns a client without a token.
-    pub(crate) fn nobody(&self) -> AdminServiceClient<Channel> {
+    pub(crate) fn anonymous_client(&self) -> AdminServiceClient<Channel> {
         AdminServiceClient::new(self.channel())
     }
 
-    /// Creates the environment `prod` with the database `shop`.
-    pub(crate) async fn shop(&self) {
+    /// Creates the environment `prod` with the database `add_shop`.
+    pub(crate) async fn add_shop(&self) {
         let environment = v1::Environment {
             name: "prod".into(),
             staleness_max_ms: 60_000,
@@ -195,7 +195,7 @@ impl World {
         self.admin().issue_join_token(request).await.expect("a token").into_inner().join_token
     }
 
-    pub(crate) async fn node(&self, name: &str, kind: v1::NodeKind) -> NodeConfig {
+    pub(crate) async fn node_config(&self, name: &str, kind: v1::NodeKind) -> NodeConfig {
         let environment = if kind == v1::NodeKind::Edge { "prod" } else { "" };
         NodeConfig {
             kind,
@@ -210,7 +210,7 @@ impl World {
     }
 
     pub(crate) async fn edge(&self, name: &str) -> Edge {
-        let config = self.node(name, v1::NodeKind::Edge).await;
+        let config = self.node_config(name, v1::NodeKind::Edge).await;
         let identity = enroll_or_load(&config).await.expect("enrolled");
         Edge::start(config, identity)
     }
@@ -290,14 +290,17 @@ impl Edge {
     }
 
     /// Simulates a restart of the edge.
-    pub(crate) async fn again(self) -> Self {
+    pub(crate) async fn restart(self) -> Self {
         let Self { config, identity, followed, .. } = self;
         drop(followed);
         Self::start(config, identity)
     }
 
     /// Waits until the active configuration satisfies `is_so`.
-    pub(crate) async fn until(&mut self, is_so: impl Fn(&EdgeConfig) -> bool) -> Arc<EdgeConfig> {
+    pub(crate) async fn wait_until(
+        &mut self,
+        is_so: impl Fn(&EdgeConfig) -> bool,
+    ) -> Arc<EdgeConfig> {
         let config = &mut self.followed.config;
         let found = tokio::time::timeout(PATIENCE, config.wait_for(|c| is_so(c))).await;
         Arc::clone(&found.expect("in time").expect("followed"))

@@ -11,13 +11,13 @@ use writ_policy::PolicySubject;
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, invalid, status};
-use crate::deployment_leases::terms;
-use crate::grpc::admin_handler::{AdminHandler, unknown};
+use crate::convert::{invalid, parse_id, to_status};
+use crate::deployment_leases::active_terms;
+use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 
 const RUN_KEY_BYTES_MIN: usize = 16;
 
-fn digest(run_key: &[u8]) -> Result<String, Status> {
+fn run_key_digest(run_key: &[u8]) -> Result<String, Status> {
     let digest =
         (run_key.len() >= RUN_KEY_BYTES_MIN).then(|| hex::encode(EventHash::of(run_key).0));
     digest.ok_or_else(|| invalid(format!("run_key must have at least {RUN_KEY_BYTES_MIN} bytes")))
@@ -25,7 +25,7 @@ fn digest(run_key: &[u8]) -> Result<String, Status> {
 
 impl AdminHandler {
     /// Evaluates policy on a request for a deployment, and submits it.
-    pub(crate) async fn ask_to_deploy(
+    pub(crate) async fn submit_deployment(
         &self,
         caller: &Caller,
         request: v1::RequestDeploymentRequest,
@@ -38,7 +38,7 @@ impl AdminHandler {
             run_key,
         } = request;
         let (environment, database) =
-            (id("environment", &environment)?, id("database", &database)?);
+            (parse_id("environment", &environment)?, parse_id("database", &database)?);
         let deployment: RequestedDeployment =
             serde_json::from_str(&deployment_json).map_err(invalid)?;
         let (state, now) = (self.leader.state(), self.leader.now());
@@ -47,7 +47,7 @@ impl AdminHandler {
             .map_err(|error| Status::permission_denied(error.to_string()))?;
         let (_, target) = state
             .database_in(&environment, &database)
-            .ok_or_else(|| unknown("database", &database, "writ databases list"))?;
+            .ok_or_else(|| not_found_error("database", &database, "writ databases list"))?;
         let subject = PolicySubject {
             actor: &actor,
             database: target,
@@ -56,14 +56,14 @@ impl AdminHandler {
         };
         let amr: Vec<String> =
             caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self.visible.policies(&state)?.request_deployment(
+        let permitted = self.visibility.compiled_policies(&state)?.request_deployment(
             &subject,
             deployment.duration,
             (now, &amr),
         );
         let (rules, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
-        let (run_key, basis) = (digest(&run_key)?, state.access_basis(caller.id()));
+        let (run_key, basis) = (run_key_digest(&run_key)?, state.access_basis(caller.id()));
         let permitted = PermittedDeployment {
             environment,
             database,
@@ -75,7 +75,7 @@ impl AdminHandler {
             basis,
         };
         let (id, command) = (
-            id("id", &self.ids.fresh("apr", now))?,
+            parse_id("id", &self.ids.new_id("apr", now))?,
             DeploymentCommand::Request(Box::new(permitted)),
         );
         self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
@@ -87,13 +87,14 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::RunDeploymentRequest,
     ) -> Result<v1::RunDeploymentReply, Status> {
-        let (id, run_key): (ApprovalId, _) = (id("id", &request.id)?, digest(&request.run_key)?);
-        let missing = || unknown("deployment", &id, "writ approvals list");
+        let (id, run_key): (ApprovalId, _) =
+            (parse_id("id", &request.id)?, run_key_digest(&request.run_key)?);
+        let missing = || not_found_error("deployment", &id, "writ approvals list");
         let state = self.leader.state();
         let approval = state
             .approvals
             .get(&id)
-            .filter(|it| it.check_run(&caller.name(), &run_key).is_ok())
+            .filter(|it| it.check_run(&caller.actor_name(), &run_key).is_ok())
             .ok_or_else(missing)?;
         self.leases.renew(id.clone());
         let is_granted = approval.status == ApprovalStatus::Granted;
@@ -103,18 +104,22 @@ impl AdminHandler {
             reason if !reason.is_empty() => {
                 Some(DeploymentCommand::End { run_key: Some(run_key), reason })
             }
-            _ if is_granted && before.is_none() => {
-                Some(DeploymentCommand::Start { run_key, login: caller.login().map(str::to_owned) })
-            }
+            _ if is_granted && before.is_none() => Some(DeploymentCommand::Start {
+                run_key,
+                login: caller.login_id().map(str::to_owned),
+            }),
             _ => None,
         };
         if let Some(command) = command {
             let command = ApprovalCommand::Deployment { id: id.clone(), command };
-            self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+            self.leader
+                .submit(caller.actor_name(), command.into())
+                .await
+                .map_err(|e| to_status(&e))?;
         }
         let (state, now) = (self.leader.state(), self.leader.now());
         let approval = state.approvals.get(&id).ok_or_else(missing)?;
-        let token = terms(&state, approval, now).map(|terms| {
+        let token = active_terms(&state, approval, now).map(|terms| {
             let audience = Audience::Edge(approval.request.environment.clone());
             let claims = TokenClaims {
                 authentication: caller.authentication().cloned(),
@@ -127,10 +132,10 @@ impl AdminHandler {
                     id.to_string(),
                 )
             };
-            self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))
+            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))
         });
         Ok(v1::RunDeploymentReply {
-            approval: Some(self.approval(caller, id.as_str())?),
+            approval: Some(self.approval_details(caller, id.as_str())?),
             token: token.transpose()?.unwrap_or_default(),
             waits_for: before.unwrap_or_default(),
         })

@@ -14,7 +14,7 @@ use writ_node::token::{Audience, TokenClaims};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{id, invalid, texts};
+use crate::convert::{invalid, parse_id, to_strings};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::operations::READERS;
 
@@ -38,7 +38,7 @@ impl AdminHandler {
         } = request;
         let (state, now) = (self.leader.state(), self.leader.now());
         let terms = Delegation {
-            id: id("id", &self.ids.fresh("dlg", now))?,
+            id: parse_id("id", &self.ids.new_id("dlg", now))?,
             person: caller.id().clone(),
             purpose: purpose.trim().to_owned(),
             budget: budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
@@ -52,23 +52,24 @@ impl AdminHandler {
             expires_at: terms.expires_at,
             delegation: Some(Box::new(IssuedDelegation {
                 terms,
-                login: caller.login().map(str::to_owned),
+                login: caller.login_id().map(str::to_owned),
             })),
         };
-        let (issued, state) = self.record(caller, token).await?;
+        let (issued, state) = self.record_token(caller, token).await?;
         let recorded = issued.delegation.as_ref().map(|it| it.terms.clone());
         let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
         let actor = resolve_delegated(&*state, &issued.principal, Some(&terms.person));
         let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let audience: Audience = issued.audience.parse().map_err(invalid)?;
-        let delegation = Some(wire(&issued, &terms, now, &DelegationUsage::default()));
+        let delegation = Some(wire_delegation(&issued, &terms, now, &DelegationUsage::default()));
         let claims = TokenClaims {
             // Policy sees how the person logged in, as it does in the person's own sessions.
             authentication: caller.authentication().cloned(),
             delegation: Some(terms),
             ..TokenClaims::new(&actor, None, audience, (now, issued.expires_at), issued.id)
         };
-        let token = self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        let token =
+            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
         if oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
@@ -77,8 +78,8 @@ impl AdminHandler {
     }
 
     /// Returns the environments in which the caller may connect to a database.
-    fn environments_of(&self, state: &ControlState, caller: &Caller) -> BTreeSet<String> {
-        let databases = self.visible.databases(state, caller, self.leader.now());
+    fn accessible_environments(&self, state: &ControlState, caller: &Caller) -> BTreeSet<String> {
+        let databases = self.visibility.visible_databases(state, caller, self.leader.now());
         databases.into_iter().map(|database| database.environment).collect()
     }
 
@@ -88,7 +89,7 @@ impl AdminHandler {
         caller: &Caller,
         wanted: &str,
     ) -> Result<String, Status> {
-        let known: Vec<String> = self.environments_of(state, caller).into_iter().collect();
+        let known: Vec<String> = self.accessible_environments(state, caller).into_iter().collect();
         match known.as_slice() {
             [] => Err(Status::failed_precondition(format!(
                 "{} may not connect to any database, so an agent could not either",
@@ -104,7 +105,7 @@ impl AdminHandler {
     }
 
     /// Returns the active delegations that the caller may see, oldest first.
-    pub(crate) fn delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
+    pub(crate) fn visible_delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
         let (state, now) = (self.leader.state(), self.leader.now());
         let own = caller.delegation().map(|it| &it.id);
         let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
@@ -115,17 +116,17 @@ impl AdminHandler {
         let counters = self.fleet.usage_counts();
         let delegations = seen.map(|(given, IssuedDelegation { terms, .. })| {
             let mut usage = DelegationUsage::default();
-            let place = (environment(&given.token).to_owned(), given.token.principal.clone());
+            let place = (token_environment(&given.token).to_owned(), given.token.principal.clone());
             for (counter, total) in counters.get(&place).into_iter().flatten() {
                 usage.add(&terms.id, counter, *total);
             }
-            wire(&given.token, terms, given.at, &usage)
+            wire_delegation(&given.token, terms, given.at, &usage)
         });
-        let environments = self.environments_of(&state, caller);
+        let environments = self.accessible_environments(&state, caller);
         let mut endpoints = self.fleet.mcp_endpoints(&state);
         endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
         let agents =
-            if own.is_some() { Vec::new() } else { texts(state.agents_for(caller.id()).0) };
+            if own.is_some() { Vec::new() } else { to_strings(state.agents_for(caller.id()).0) };
         v1::ListDelegationsReply { delegations: delegations.collect(), agents, endpoints }
     }
 }
@@ -138,23 +139,24 @@ fn choose_agent(
     match (wanted, state.agents_for(person)) {
         ("", (agents, has_default)) => match agents.first() {
             Some(first) if has_default => Ok((*first).clone()),
-            Some(_) => {
-                Err(invalid(format!("choose one agent with --agent: {}", texts(agents).join(", "))))
-            }
+            Some(_) => Err(invalid(format!(
+                "choose one agent with --agent: {}",
+                to_strings(agents).join(", ")
+            ))),
             None => Err(Status::failed_precondition(format!(
                 "there is no agent yet; an administrator adds one for everybody with `writ identities add agent:assistant --on-behalf-of {person}`"
             ))),
         },
-        (name, _) if name.contains(':') => id("agent", name),
-        (name, _) => id("agent", &format!("agent:{name}")),
+        (name, _) if name.contains(':') => parse_id("agent", name),
+        (name, _) => parse_id("agent", &format!("agent:{name}")),
     }
 }
 
-fn environment(token: &IssuedToken) -> &str {
+fn token_environment(token: &IssuedToken) -> &str {
     token.audience.strip_prefix("edge/").unwrap_or_default()
 }
 
-fn wire(
+fn wire_delegation(
     token: &IssuedToken,
     terms: &Delegation,
     started_at: Timestamp,
@@ -164,11 +166,11 @@ fn wire(
         id: terms.id.to_string(),
         agent: token.principal.to_string(),
         person: terms.person.to_string(),
-        environment: environment(token).to_owned(),
+        environment: token_environment(token).to_owned(),
         purpose: terms.purpose.clone(),
         budget: Some(terms.budget.into()),
         used: Some(usage.used.into()),
-        tags_read: texts(&usage.has_read),
+        tags_read: to_strings(&usage.has_read),
         started_at_micros: started_at.0,
         expires_at_micros: terms.expires_at.0,
     }

@@ -26,7 +26,7 @@ pub(super) struct ApiEndpoint {
 }
 
 /// Resolves all routes. Fails with the id of a route that names something that the descriptors lack.
-pub(super) fn all() -> Result<Vec<ApiEndpoint>, &'static str> {
+pub(super) fn resolve_all() -> Result<Vec<ApiEndpoint>, &'static str> {
     let pool = DescriptorPool::decode(writ_proto::DESCRIPTORS).unwrap_or_default();
     let routes = OPERATIONS
         .iter()
@@ -81,7 +81,7 @@ impl ApiEndpoint {
     }
 
     /// Builds the gRPC request. `path` has the values of the path's names, in order.
-    pub(super) fn message(
+    pub(super) fn build_request(
         &self,
         path: Vec<String>,
         query: BTreeMap<String, String>,

@@ -50,8 +50,8 @@ pub(crate) fn router(
     services: &Routes,
     authenticator: &Authenticator,
 ) -> Result<Router, &'static str> {
-    let endpoints = endpoint::all()?;
-    let document = Bytes::from(openapi::document(&endpoints).to_string());
+    let endpoints = endpoint::resolve_all()?;
+    let document = Bytes::from(openapi::build_document(&endpoints).to_string());
     let mut router = Router::new()
         .route("/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], document)));
     for endpoint in endpoints {
@@ -68,7 +68,7 @@ pub(crate) fn router(
             authenticator: authenticator.clone(),
         });
         let answer = move |request| async move {
-            ([(header::CACHE_CONTROL, "no-store")], handler.answer(request).await)
+            ([(header::CACHE_CONTROL, "no-store")], handler.handle_request(request).await)
         };
         router = router.route(route.path, on(verb, answer));
     }
@@ -92,7 +92,7 @@ pub(crate) fn router(
 }
 
 /// Returns the headers that are passed on. A cookie never is, and a client cannot set this cluster's own headers.
-fn metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
+fn forwarded_metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
     let mut passed: HeaderMap = headers
         .get(header::AUTHORIZATION)
         .map(|it| (header::AUTHORIZATION, it.clone()))
@@ -132,11 +132,13 @@ async fn read_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<
 }
 
 impl RouteHandler {
-    async fn answer(&self, request: Request) -> Result<Response, ApiProblem> {
+    async fn handle_request(&self, request: Request) -> Result<Response, ApiProblem> {
         let ApiEndpoint { operation, route, method, .. } = &self.endpoint;
         let (mut head, body) = request.into_parts();
-        let presented =
-            PresentedCredentials { metadata: metadata(&head.headers)?, certificate: None };
+        let presented = PresentedCredentials {
+            metadata: forwarded_metadata(&head.headers)?,
+            certificate: None,
+        };
         let size = self
             .authenticator
             .size_limit(operation, self.authenticator.authenticate(operation, &presented))?;
@@ -148,9 +150,12 @@ impl RouteHandler {
             url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes())
                 .into_owned()
                 .collect();
-        let page = route.list.map(|_| PageRequest::take(&mut query)).transpose()?;
-        let message =
-            self.endpoint.message(path.iter().map(|it| it.1.to_owned()).collect(), query, &body)?;
+        let page = route.list.map(|_| PageRequest::take_from_query(&mut query)).transpose()?;
+        let message = self.endpoint.build_request(
+            path.iter().map(|it| it.1.to_owned()).collect(),
+            query,
+            &body,
+        )?;
 
         let request = tonic::Request::from_parts(presented.metadata, Default::default(), message);
         let path = operation
@@ -160,7 +165,7 @@ impl RouteHandler {
         let mut client = tonic::client::Grpc::new(self.services.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         if method.is_server_streaming() {
-            return Ok(lines(
+            return Ok(stream_json_lines(
                 client
                     .server_streaming(request, path, DynamicCodec(method.output()))
                     .await?
@@ -169,7 +174,7 @@ impl RouteHandler {
         }
         let mut reply =
             client.unary(request, path, DynamicCodec(method.output())).await?.into_inner();
-        let next = page.zip(route.list).map(|(page, list)| page.cut(&mut reply, list));
+        let next = page.zip(route.list).map(|(page, list)| page.trim_to_page(&mut reply, list));
         let mut reply = to_json(&reply)?;
         if let Some((reply, next)) = reply.as_object_mut().zip(next) {
             reply.insert("next_page_token".to_owned(), next.into());
@@ -179,7 +184,7 @@ impl RouteHandler {
 }
 
 /// Sends each message as one line. If the stream fails, its last line is `{"error": PROBLEM}`.
-fn lines(messages: Streaming<DynamicMessage>) -> Response {
+fn stream_json_lines(messages: Streaming<DynamicMessage>) -> Response {
     let lines = futures::stream::unfold(Some(messages), async |messages| {
         let mut messages = messages?;
         let (line, rest) = match tokio::time::timeout(KEEP_ALIVE_EVERY, messages.message()).await {

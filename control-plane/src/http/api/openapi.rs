@@ -17,13 +17,13 @@ const ERROR_STATUSES: [&str; 11] =
     ["400", "401", "403", "404", "409", "413", "415", "429", "500", "503", "504"];
 
 /// Returns the whole document.
-pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
+pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
     let (mut schemas, mut paths) = (SchemaSet::default(), BTreeMap::<_, BTreeMap<_, _>>::new());
     for endpoint in endpoints {
         paths
             .entry(endpoint.route.path)
             .or_default()
-            .insert(endpoint.route.verb.to_lowercase(), schemas.operation(endpoint));
+            .insert(endpoint.route.verb.to_lowercase(), schemas.describe_operation(endpoint));
     }
     let text = |description: &str| json!({"type": "string", "description": description});
     let fields = json!({
@@ -32,7 +32,7 @@ pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
         "code": text("The kind of error, for programs."),
         "detail": text("The cause and the next step, for people."),
     });
-    let with_id = with(fields.clone(), "approval", Some(text("The ID of the request.")));
+    let with_id = with_field(fields.clone(), "approval", Some(text("The ID of the request.")));
     let pending = schemas.add(
         "PendingChange",
         json!({"type": "object", "properties": with_id, "required": ["detail", "approval"]}),
@@ -56,7 +56,7 @@ pub(super) fn document(endpoints: &[ApiEndpoint]) -> Value {
 }
 
 /// Returns the comment of the definition at `path` as one line.
-fn comment(file: &FileDescriptor, path: &[i32]) -> String {
+fn proto_comment(file: &FileDescriptor, path: &[i32]) -> String {
     let mut locations =
         file.file_descriptor_proto().source_code_info.iter().flat_map(|it| &it.location);
     let texts = locations
@@ -65,15 +65,15 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     texts.into_iter().flatten().flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
-fn with(mut object: Value, key: &str, value: Option<impl Into<Value>>) -> Value {
+fn with_field(mut object: Value, key: &str, value: Option<impl Into<Value>>) -> Value {
     if let Some((object, value)) = object.as_object_mut().zip(value) {
         object.insert(key.to_owned(), value.into());
     }
     object
 }
 
-fn described(schema: Value, text: &str) -> Value {
-    with(schema, "description", Some(text.trim()).filter(|it| !it.is_empty()))
+fn with_description(schema: Value, text: &str) -> Value {
+    with_field(schema, "description", Some(text.trim()).filter(|it| !it.is_empty()))
 }
 
 fn parameter(place: &str, name: &str, schema: &Value) -> Value {
@@ -91,7 +91,7 @@ impl SchemaSet {
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
 
-    fn operation(&mut self, endpoint: &ApiEndpoint) -> Value {
+    fn describe_operation(&mut self, endpoint: &ApiEndpoint) -> Value {
         let ApiEndpoint { operation, route, method, input, other_fields, .. } = endpoint;
         let (summary, more) = route.description.split_once('.').unwrap_or_default();
         let groups = operation
@@ -99,7 +99,7 @@ impl SchemaSet {
             .filter(|it| !it.is_empty())
             .map(|it| format!(" For `{}`.", it.join("`, `")));
         let next = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
-        let reply = self.message(&method.output(), route.list.map(|_| next));
+        let reply = self.message_schema(&method.output(), route.list.map(|_| next));
         let (media_type, text) = if method.is_server_streaming() {
             (STREAM_MEDIA_TYPE, "One object on each line.")
         } else {
@@ -118,9 +118,9 @@ impl SchemaSet {
         );
         let body = endpoint.has_body().then(|| {
             let schema = if endpoint.path_fields.is_empty() {
-                self.message(input, None)
+                self.message_schema(input, None)
             } else {
-                self.object(other_fields.iter().cloned(), None)
+                self.object_schema(other_fields.iter().cloned(), None)
             };
             json!({"required": true, "content": {"application/json": {"schema": schema}}})
         });
@@ -128,32 +128,32 @@ impl SchemaSet {
             "operationId": route.id,
             "tags": [route.path.split('/').nth(1)],
             "summary": summary,
-            "parameters": self.parameters(endpoint),
+            "parameters": self.describe_parameters(endpoint),
             "responses": responses,
         });
-        let object = with(
+        let object = with_field(
             object,
             "security",
             (operation.credential == Credential::InMessage).then(|| json!([])),
         );
-        described(
-            with(object, "requestBody", body),
+        with_description(
+            with_field(object, "requestBody", body),
             &(more.to_owned() + &groups.unwrap_or_default()),
         )
     }
 
-    fn parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
+    fn describe_parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
         let mut all: Vec<_> = endpoint
             .path_fields
             .iter()
-            .map(|(name, field)| parameter("path", name, &self.kind(&field.kind())))
+            .map(|(name, field)| parameter("path", name, &self.type_schema(&field.kind())))
             .collect();
         if !endpoint.has_body() {
             all.extend(
                 endpoint
                     .other_fields
                     .iter()
-                    .map(|it| parameter("query", it.name(), &self.field(it))),
+                    .map(|it| parameter("query", it.name(), &self.field_schema(it))),
             );
         }
         if endpoint.route.list.is_some() {
@@ -173,37 +173,37 @@ impl SchemaSet {
         all
     }
 
-    fn object(
+    fn object_schema(
         &mut self,
         fields: impl Iterator<Item = FieldDescriptor>,
         page_token: Option<Value>,
     ) -> Value {
-        let properties = fields.map(|it| (it.name().to_owned(), self.field(&it))).collect();
-        json!({"type": "object", "properties": with(properties, "next_page_token", page_token), "additionalProperties": false})
+        let properties = fields.map(|it| (it.name().to_owned(), self.field_schema(&it))).collect();
+        json!({"type": "object", "properties": with_field(properties, "next_page_token", page_token), "additionalProperties": false})
     }
 
-    fn message(&mut self, message: &MessageDescriptor, page_token: Option<Value>) -> Value {
-        let mut text = comment(&message.parent_file(), message.path());
+    fn message_schema(&mut self, message: &MessageDescriptor, page_token: Option<Value>) -> Value {
+        let mut text = proto_comment(&message.parent_file(), message.path());
         for choice in message.oneofs().filter(|it| it.fields().len() > 1) {
             let names: Vec<_> = choice.fields().map(|it| it.name().to_owned()).collect();
             text += &format!(" It has one of `{}`.", names.join("`, `"));
         }
-        let schema = described(self.object(message.fields(), page_token), &text);
+        let schema = with_description(self.object_schema(message.fields(), page_token), &text);
         self.add(message.name(), schema)
     }
 
-    fn field(&mut self, field: &FieldDescriptor) -> Value {
+    fn field_schema(&mut self, field: &FieldDescriptor) -> Value {
         let schema = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
-                json!({"type": "object", "additionalProperties": self.kind(&entry.map_entry_value_field().kind())})
+                json!({"type": "object", "additionalProperties": self.type_schema(&entry.map_entry_value_field().kind())})
             }
-            kind if field.is_list() => json!({"type": "array", "items": self.kind(&kind)}),
-            kind => self.kind(&kind),
+            kind if field.is_list() => json!({"type": "array", "items": self.type_schema(&kind)}),
+            kind => self.type_schema(&kind),
         };
-        described(schema, &comment(&field.parent_file(), field.path()))
+        with_description(schema, &proto_comment(&field.parent_file(), field.path()))
     }
 
-    fn kind(&mut self, kind: &Kind) -> Value {
+    fn type_schema(&mut self, kind: &Kind) -> Value {
         match kind {
             Kind::Double | Kind::Float => json!({"type": "number"}),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
@@ -221,7 +221,7 @@ impl SchemaSet {
             Kind::Bool => json!({"type": "boolean"}),
             Kind::String => json!({"type": "string"}),
             Kind::Bytes => json!({"type": "string", "format": "byte"}),
-            Kind::Message(message) => self.message(message, None),
+            Kind::Message(message) => self.message_schema(message, None),
             Kind::Enum(choices) => {
                 let names: Vec<_> = choices.values().map(|it| it.name().to_owned()).collect();
                 self.add(choices.name(), json!({"type": "string", "enum": names}))

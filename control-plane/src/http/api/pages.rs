@@ -22,7 +22,9 @@ pub(super) struct PageRequest {
 
 impl PageRequest {
     /// Takes the parameters for pages out of a query.
-    pub(super) fn take(query: &mut BTreeMap<String, String>) -> Result<Self, ApiProblem> {
+    pub(super) fn take_from_query(
+        query: &mut BTreeMap<String, String>,
+    ) -> Result<Self, ApiProblem> {
         let size = query
             .remove("page_size")
             .map_or(Some(PAGE_ITEMS), |it| it.parse().ok())
@@ -44,7 +46,7 @@ impl PageRequest {
     }
 
     /// Leaves only this page in `reply`. Returns the token of the next page, which is empty after the last one.
-    pub(super) fn cut(
+    pub(super) fn trim_to_page(
         &self,
         reply: &mut DynamicMessage,
         (list, key_fields): (&str, &[&str]),
@@ -53,7 +55,7 @@ impl PageRequest {
             return String::new();
         };
         let key =
-            |item: &Value| item.as_message().map(|it| key(it, key_fields)).unwrap_or_default();
+            |item: &Value| item.as_message().map(|it| sort_key(it, key_fields)).unwrap_or_default();
         items.retain(|it| key(it) > self.after);
         items.sort_by_cached_key(key);
         let has_more = items.len() > self.size;
@@ -65,7 +67,7 @@ impl PageRequest {
 }
 
 /// Returns the values of `fields`, or a digest for an item that has no identifying field.
-fn key(item: &DynamicMessage, fields: &[&str]) -> Vec<String> {
+fn sort_key(item: &DynamicMessage, fields: &[&str]) -> Vec<String> {
     if fields.is_empty() {
         return vec![EventHash::of(&canonical_bytes(item)).into()];
     }
