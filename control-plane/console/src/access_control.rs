@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::error::{PageError, PageResult};
 use crate::user::SignedInUser;
 use crate::view::layout;
-use crate::view::{Page, link};
+use crate::view::{Page, query_url};
 use crate::{Console, login};
 
 /// The maximum size of a form, in bytes.
@@ -35,17 +35,17 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
 ];
 
 /// Refuses cross-site forms, renders pages that have no layout yet, and adds the security headers.
-pub(crate) async fn protect(
+pub(crate) async fn protect_request(
     State(console): State<Arc<Console>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match check_form(&console, request).await {
+    let mut response = match check_csrf(&console, request).await {
         Ok(request) => next.run(request).await,
         Err(error) => error.into_response(),
     };
     if let Some(page) = response.extensions_mut().remove::<Page>() {
-        *response.body_mut() = layout::signed_out(&page, console.now()).into_string().into();
+        *response.body_mut() = layout::render_signed_out(&page, console.now()).into_string().into();
     }
     let is_https = console.settings.url.starts_with("https:");
     let hsts = is_https.then_some(("strict-transport-security", "max-age=31536000"));
@@ -57,7 +57,7 @@ pub(crate) async fn protect(
 }
 
 /// Passes a request that changes nothing, or a form that comes from one of the session's own pages.
-async fn check_form(console: &Console, request: Request) -> PageResult<Request> {
+async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(request);
     }
@@ -70,7 +70,7 @@ async fn check_form(console: &Console, request: Request) -> PageResult<Request> 
     if is_cross_site(&head.headers, &console.settings.url) {
         return Err(forged());
     }
-    let session = console.session(&head.headers).ok_or_else(session_ended)?;
+    let session = console.session(&head.headers).ok_or_else(session_ended_error)?;
     let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
     let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
     let token = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
@@ -86,7 +86,7 @@ fn is_cross_site(headers: &HeaderMap, origin: &str) -> bool {
         || headers.get("sec-fetch-site").is_some_and(|value| value != "same-origin")
 }
 
-fn session_ended() -> PageError {
+fn session_ended_error() -> PageError {
     let message = "Your session has ended, so nothing was changed. Sign in and try again.";
     PageError::new(StatusCode::UNAUTHORIZED, "Signed out", message)
 }
@@ -97,13 +97,13 @@ pub(crate) async fn require_user(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let user = match SignedInUser::of(&console, request.headers()).await {
+    let user = match SignedInUser::authenticate(&console, request.headers()).await {
         Ok(user) => user,
         Err(error) if !error.is_unauthenticated() => return error.into_response(),
-        Err(_) if request.method() == Method::POST => return session_ended().into_response(),
+        Err(_) if request.method() == Method::POST => return session_ended_error().into_response(),
         Err(_) => {
             let wanted = request.uri().path_and_query().map_or("/", |path| path.as_str());
-            return login::redirect(&console, &link("/login", &[("next", wanted)]));
+            return login::redirect(&console, &query_url("/login", &[("next", wanted)]));
         }
     };
     let path = request.uri().path().to_owned();
@@ -115,7 +115,8 @@ pub(crate) async fn require_user(
         response = PageError::new(response.status(), "Invalid request", message).into_response();
     }
     if let Some(page) = response.extensions_mut().remove::<Page>() {
-        *response.body_mut() = layout::signed_in(&page, &user, &path).await.into_string().into();
+        *response.body_mut() =
+            layout::render_signed_in(&page, &user, &path).await.into_string().into();
     }
     response
 }

@@ -37,7 +37,7 @@ impl PageError {
     }
 
     /// Returns the error for a lake that is down or failed a query.
-    pub(crate) fn lake(reason: impl std::fmt::Display) -> Self {
+    pub(crate) fn lake_failure(reason: impl std::fmt::Display) -> Self {
         let message = format!("This page cannot show current data: {reason}");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "The lake is not available", message)
     }
@@ -47,7 +47,7 @@ impl PageError {
     }
 
     /// Renders the error inside a page.
-    pub(crate) fn notice(&self) -> Markup {
+    pub(crate) fn render_notice(&self) -> Markup {
         html! { p.notice.bad role="alert" { strong { (self.title) ". " } (Message(&self.message)) } }
     }
 }

@@ -23,7 +23,7 @@ use writ_evidence::details::ItemDetail;
 use writ_evidence::evidence::{RESULTS, TestStatus};
 
 use crate::error::PageResult;
-use crate::lake::timestamp;
+use crate::lake::sql_timestamp;
 use crate::session::BrowserSession;
 use crate::user::SignedInUser;
 
@@ -114,7 +114,7 @@ impl EvidenceExport {
             lake_url((host, port), &user.principal.id, &login.token, &console.settings.ca_file);
         let to = match options.to {
             Some(to) => to,
-            None => reported_until(user, options.from, started_at).await?,
+            None => latest_reported_time(user, options.from, started_at).await?,
         };
         let mut command = Command::new(&console.settings.program);
         command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
@@ -135,7 +135,7 @@ impl EvidenceExport {
             let turn = console.exports.acquire().await;
             let result = tokio::time::timeout(
                 EXPORT_TIMEOUT,
-                run(command, &console.settings.export_dir, name),
+                run_export_command(command, &console.settings.export_dir, name),
             )
             .await;
             drop(turn);
@@ -146,7 +146,7 @@ impl EvidenceExport {
             // A later export would have stopped this task, so the session's export is this one.
             drop(session.upgrade().and_then(|session| session.export.lock().take()));
         });
-        let (id, _task) = (user.console.secret(), AbortOnDropHandle::new(task));
+        let (id, _task) = (user.console.random_secret(), AbortOnDropHandle::new(task));
         let export = Arc::new(Self { id, options, started_at, end: to, outcome, _task });
         *user.session.export.lock() = Some(Arc::clone(&export));
         Ok(export)
@@ -155,13 +155,17 @@ impl EvidenceExport {
 
 /// Returns the latest time before which every running edge has read its databases' connection
 /// counters. A period that ended later would make healthy edges look late.
-async fn reported_until(user: &SignedInUser, from: Moment, now: Moment) -> PageResult<Moment> {
+async fn latest_reported_time(
+    user: &SignedInUser,
+    from: Moment,
+    now: Moment,
+) -> PageResult<Moment> {
     let query = format!(
         "SELECT min(last) AS last FROM (SELECT max(\"at\") AS last FROM records \
          WHERE kind = 'server_sessions' AND \"at\" > {} GROUP BY source, database_name) readings",
-        timestamp(now.micros() - READINGS_WITHIN_MICROS)
+        sql_timestamp(now.micros() - READINGS_WITHIN_MICROS)
     );
-    let last = user.lake().await?.row(query).await?.and_then(|row| row.time("last"));
+    let last = user.lake_session().await?.query_row(query).await?.and_then(|row| row.time("last"));
     Ok(last.map(Moment::at).filter(|last| from < *last && *last < now).unwrap_or(now))
 }
 
@@ -173,7 +177,11 @@ fn lake_url((host, port): (&str, u16), user: &str, token: &str, ca_file: &Path) 
     Some(url.into())
 }
 
-async fn run(mut command: Command, export_dir: &Path, name: String) -> io::Result<EvidencePack> {
+async fn run_export_command(
+    mut command: Command,
+    export_dir: &Path,
+    name: String,
+) -> io::Result<EvidencePack> {
     std::fs::create_dir_all(export_dir)?;
     let scratch = tempfile::tempdir_in(export_dir)?;
     let pack = scratch.path().join(&name);

@@ -25,12 +25,12 @@ const IDLE_MAX: Duration = Duration::from_secs(40);
 const TOKEN_MARGIN_MICROS: i64 = 30_000_000;
 
 /// Quotes text as an SQL string literal.
-pub(crate) fn literal(text: &str) -> String {
+pub(crate) fn sql_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''").replace('\0', "\u{fffd}"))
 }
 
 /// Returns an SQL literal for a time in microseconds since the Unix epoch.
-pub(crate) fn timestamp(micros: i64) -> String {
+pub(crate) fn sql_timestamp(micros: i64) -> String {
     format!("'{}'", writ_evidence::Moment::at(micros))
 }
 
@@ -80,7 +80,7 @@ impl SignedInUser {
     /// Returns the lake's host and port, and a token for it.
     pub(crate) async fn lake_login(&self) -> PageResult<(&str, u16, v1::IssueTokenReply)> {
         let (host, port) = self.console.settings.lake.as_ref().ok_or_else(|| {
-            PageError::lake(
+            PageError::lake_failure(
                 "no lake is configured; set `lake_sql` in the control plane's configuration",
             )
         })?;
@@ -89,7 +89,7 @@ impl SignedInUser {
     }
 
     /// Connects to the lake, or reuses an idle connection.
-    pub(crate) async fn lake(&self) -> PageResult<LakeSession> {
+    pub(crate) async fn lake_session(&self) -> PageResult<LakeSession> {
         let pool = &self.session.lake.0;
         let is_usable = |it: &LakeConnection| {
             !it.reader.is_closed()
@@ -100,8 +100,10 @@ impl SignedInUser {
         let connection = match idle {
             Some(connection) => connection,
             None => {
-                let connecting = tokio::time::timeout(CONNECT_TIMEOUT, self.connect()).await;
-                connecting.map_err(|_| PageError::lake("the lake did not answer in time"))??
+                let connecting =
+                    tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to_lake()).await;
+                connecting
+                    .map_err(|_| PageError::lake_failure("the lake did not answer in time"))??
             }
         };
         Ok(LakeSession {
@@ -111,18 +113,21 @@ impl SignedInUser {
         })
     }
 
-    async fn connect(&self) -> PageResult<LakeConnection> {
+    async fn connect_to_lake(&self) -> PageResult<LakeConnection> {
         let (host, port, login) = self.lake_login().await?;
         let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
-            .map_err(PageError::lake)?;
+            .map_err(PageError::lake_failure)?;
         let mut config = tokio_postgres::Config::new();
         config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
         config.user(&self.principal.id).password(&login.token).application_name("writ console");
-        let (client, socket) =
-            config.connect(tls).await.map_err(|error| PageError::lake(format_error(&error)))?;
+        let (client, socket) = config
+            .connect(tls)
+            .await
+            .map_err(|error| PageError::lake_failure(format_error(&error)))?;
         let (reader, socket) =
             (LakeReader::new(client), AbortOnDropHandle::new(tokio::spawn(socket)));
-        let rows = reader.query_rows("SELECT session_scope()").await.map_err(PageError::lake)?;
+        let rows =
+            reader.query_rows("SELECT session_scope()").await.map_err(PageError::lake_failure)?;
         Ok(LakeConnection {
             scope: rows.first().and_then(|row| row.get(0)).map(str::to_owned),
             groups: self.principal.groups.clone(),
@@ -140,37 +145,41 @@ impl LakeSession {
     }
 
     /// Runs `work` on the connection, with the query timeout.
-    pub(crate) async fn with<T>(
+    pub(crate) async fn with_reader<T>(
         &mut self,
         work: impl for<'r> FnOnce(
             &'r LakeReader,
         )
             -> futures::future::BoxFuture<'r, writ_lake_client::Result<T>>,
     ) -> PageResult<T> {
-        let connection =
-            self.connection.take().ok_or_else(|| PageError::lake("an earlier query failed"))?;
+        let connection = self
+            .connection
+            .take()
+            .ok_or_else(|| PageError::lake_failure("an earlier query failed"))?;
         let result = tokio::time::timeout(QUERY_TIMEOUT, work(&connection.reader)).await;
-        let result = result
-            .map_err(|_| PageError::lake("the query took too long; choose a shorter period"))?;
-        let value = result.map_err(PageError::lake)?;
+        let result = result.map_err(|_| {
+            PageError::lake_failure("the query took too long; choose a shorter period")
+        })?;
+        let value = result.map_err(PageError::lake_failure)?;
         self.connection = Some(connection);
         Ok(value)
     }
 
-    pub(crate) async fn rows(&mut self, query: String) -> PageResult<Vec<LakeRow>> {
-        let rows =
-            self.with(|reader| Box::pin(async move { reader.query_rows(&query).await })).await?;
+    pub(crate) async fn query_rows(&mut self, query: String) -> PageResult<Vec<LakeRow>> {
+        let rows = self
+            .with_reader(|reader| Box::pin(async move { reader.query_rows(&query).await }))
+            .await?;
         Ok(rows.into_iter().map(LakeRow).collect())
     }
 
     /// Returns the first row of a query.
-    pub(crate) async fn row(&mut self, query: String) -> PageResult<Option<LakeRow>> {
-        Ok(self.rows(query).await?.into_iter().next())
+    pub(crate) async fn query_row(&mut self, query: String) -> PageResult<Option<LakeRow>> {
+        Ok(self.query_rows(query).await?.into_iter().next())
     }
 
     /// Returns the number of rows in `source`, which is a table with an optional WHERE clause.
-    pub(crate) async fn count(&mut self, source: &str) -> PageResult<u64> {
-        let row = self.row(format!("SELECT count(*) AS n FROM {source}")).await?;
+    pub(crate) async fn count_rows(&mut self, source: &str) -> PageResult<u64> {
+        let row = self.query_row(format!("SELECT count(*) AS n FROM {source}")).await?;
         Ok(row.map_or(0, |row| row.number("n")))
     }
 }

@@ -74,7 +74,7 @@ impl Console {
     }
 
     /// Returns 256 random bits in hexadecimal.
-    fn secret(&self) -> String {
+    fn random_secret(&self) -> String {
         hex::encode((self.ports.random)())
     }
 }
@@ -91,41 +91,47 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         exports: Semaphore::new(evidence_export::CONCURRENT_EXPORTS_MAX),
     });
     let signed_in = Router::new()
-        .route("/", get(pages::home))
-        .route("/inbox", get(inbox::show))
-        .route("/inbox/changes", get(inbox::changes))
-        .route("/approvals/{id}", get(request::show).post(request::vote))
-        .route("/approvals/{id}/end", post(pages::deployment::end))
-        .route("/dashboard", get(dashboard::show))
-        .route("/audit", get(audit::statements))
-        .route("/audit/approvals", get(audit::approvals))
-        .route("/audit/completeness", get(audit::completeness))
-        .route("/audit/statements/{index}", get(statement::show))
+        .route("/", get(pages::redirect_home))
+        .route("/inbox", get(inbox::show_inbox))
+        .route("/inbox/changes", get(inbox::stream_changes))
+        .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
+        .route("/approvals/{id}/end", post(pages::deployment::end_deployment))
+        .route("/dashboard", get(dashboard::show_dashboard))
+        .route("/audit", get(audit::show_statements))
+        .route("/audit/approvals", get(audit::show_approvals))
+        .route("/audit/completeness", get(audit::show_completeness))
+        .route("/audit/statements/{index}", get(statement::show_statement))
         .route("/audit/statements/{index}/proof", get(statement::download_proof))
-        .route("/agents", get(agents::show))
-        .route("/agents/stop", post(agents::stop))
-        .route(oauth::consent::PATH, get(oauth::consent::show).post(oauth::consent::decide))
-        .route("/rules", get(rules::show))
-        .route("/data", get(data::columns))
-        .route("/data/readers", get(data::readers))
-        .route("/access", get(access::sessions))
-        .route("/access/principals", get(access::principals))
-        .route("/access/end-session", get(access::confirm_end).post(access::end_session))
-        .route("/access/disable", get(access::confirm_disable).post(access::disable))
-        .route("/compliance", get(compliance::show).post(compliance::run_again))
-        .route("/compliance/pack", post(compliance::download))
-        .route("/system", get(system::show))
+        .route("/agents", get(agents::show_agents))
+        .route("/agents/stop", post(agents::stop_delegation))
+        .route(
+            oauth::consent::PATH,
+            get(oauth::consent::show_consent).post(oauth::consent::submit_consent),
+        )
+        .route("/rules", get(rules::show_rules))
+        .route("/data", get(data::show_columns))
+        .route("/data/readers", get(data::show_column_readers))
+        .route("/access", get(access::show_sessions))
+        .route("/access/principals", get(access::show_principals))
+        .route("/access/end-session", get(access::confirm_end_session).post(access::end_session))
+        .route("/access/disable", get(access::confirm_disable).post(access::disable_principal))
+        .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
+        .route("/compliance/pack", post(compliance::download_pack))
+        .route("/system", get(system::show_system))
         .fallback(async || PageError::not_found("There is no page at this address."))
         .layer(middleware::from_fn_with_state(Arc::clone(&console), access_control::require_user));
     Router::new()
-        .route("/login", get(login::show))
+        .route("/login", get(login::show_sign_in))
         .route("/login/link", get(login::redeem_link))
-        .route("/login/sso", get(login::start))
-        .route("/login/callback", get(login::callback))
+        .route("/login/sso", get(login::redirect_to_provider))
+        .route("/login/callback", get(login::handle_callback))
         .route("/logout", post(login::sign_out))
         .route("/assets/{name}", get(assets::serve))
         .merge(signed_in)
-        .layer(middleware::from_fn_with_state(Arc::clone(&console), access_control::protect))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&console),
+            access_control::protect_request,
+        ))
         .merge(oauth::routes())
         .with_state(console)
 }

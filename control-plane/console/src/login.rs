@@ -16,7 +16,7 @@ use crate::Console;
 use crate::error::{PageError, PageResult};
 use crate::session::{BrowserSession, SESSION_COOKIE};
 use crate::user::SignedInUser;
-use crate::view::{Page, link};
+use crate::view::{Page, query_url};
 
 /// The cookie that ties the provider's redirect to the browser that started the login.
 const LOGIN_COOKIE: &str = "writ-login";
@@ -42,22 +42,22 @@ pub(crate) struct LoginQuery {
 pub(crate) struct PendingVote {
     login: v1::StartLoginReply,
     /// The value of the step-up cookie in the browser in which the button was pressed.
-    browser: String,
+    step_up_cookie: String,
     /// The request's id, and the command to submit for it.
     vote: (String, v1::command::Command),
 }
 
 /// Redirects to a path of the console. The origin is always the console's own.
 pub(crate) fn redirect(console: &Console, path: &str) -> Response {
-    Redirect::to(&format!("{}{}", console.settings.url, local_path(path))).into_response()
+    Redirect::to(&format!("{}{}", console.settings.url, local_path_or_root(path))).into_response()
 }
 
-fn local_path(path: &str) -> &str {
+fn local_path_or_root(path: &str) -> &str {
     let is_valid = path.len() <= NEXT_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
     if is_valid && path.starts_with('/') { path } else { "/" }
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_sign_in(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
@@ -66,7 +66,9 @@ pub(crate) async fn show(
         return Ok(redirect(&console, &query.next));
     }
     let providers = console.client("").list_providers(v1::Empty {}).await?.into_inner().names;
-    let start = |name| link("/login/sso", &[("provider", name), ("next", local_path(&query.next))]);
+    let start = |name| {
+        query_url("/login/sso", &[("provider", name), ("next", local_path_or_root(&query.next))])
+    };
     let content = html! {
         .card.sign-in {
             h1 { "Sign in to Writ" }
@@ -78,7 +80,7 @@ pub(crate) async fn show(
                 @else { "Or get a one-time link from a terminal:" }
             }
             pre.sql { "writ console" }
-            @if local_path(&query.next) != "/" { p.muted { "Then reload this page to continue." } }
+            @if local_path_or_root(&query.next) != "/" { p.muted { "Then reload this page to continue." } }
         }
     };
     Ok(Page::new("Sign in", content).into_response())
@@ -132,36 +134,38 @@ async fn finish_login(
     let request =
         v1::FinishLoginRequest { attempt: attempt.to_owned(), code: query.code, issuer: query.iss };
     let login = console.client("").finish_login(request).await?.into_inner();
-    if login.token.is_empty() { Err(unknown_login()) } else { Ok(login) }
+    if login.token.is_empty() { Err(unknown_login_error()) } else { Ok(login) }
 }
 
 /// Returns the name of one login's cookie. Several tabs can log in at the same time.
-fn login_cookie(state: &str) -> String {
+fn login_cookie_name(state: &str) -> String {
     format!(
         "{LOGIN_COOKIE}-{}",
         state.chars().filter(char::is_ascii_alphanumeric).take(8).collect::<String>()
     )
 }
 
-fn unknown_login() -> PageError {
+fn unknown_login_error() -> PageError {
     PageError::forbidden("This login has expired or was started in another browser. Start again.")
 }
 
-pub(crate) async fn start(
+pub(crate) async fn redirect_to_provider(
     State(console): State<Arc<Console>>,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
     let login = start_login(&console, &query.provider, false).await?;
-    let (next, provider) =
-        (URL_SAFE_NO_PAD.encode(local_path(&query.next)), URL_SAFE_NO_PAD.encode(&query.provider));
-    let name = login_cookie(&login.state);
+    let (next, provider) = (
+        URL_SAFE_NO_PAD.encode(local_path_or_root(&query.next)),
+        URL_SAFE_NO_PAD.encode(&query.provider),
+    );
+    let name = login_cookie_name(&login.state);
     let value = [login.state, login.attempt, next, provider].join(".");
     let cookie = console.set_cookie(&name, &value, LOGIN_VALID);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
 }
 
 /// Receives the provider's redirect, after a sign-in or a fresh login for a vote.
-pub(crate) async fn callback(
+pub(crate) async fn handle_callback(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
@@ -170,7 +174,7 @@ pub(crate) async fn callback(
         let pending = session.pending_vote.lock().take_if(|it| it.login.state == query.state);
         if let Some(pending) = pending {
             // C6: the thief of a session must not get its owner to complete the thief's vote.
-            if console.cookie(&headers, STEP_UP_COOKIE) != Some(&pending.browser) {
+            if console.cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
                 return Err(PageError::forbidden(
                     "This approval was started in another browser, so nothing was approved. If you did not start it, sign out and tell an administrator.",
                 ));
@@ -178,12 +182,12 @@ pub(crate) async fn callback(
             return finish_step_up(&console, &session, pending, query).await;
         }
     }
-    let name = login_cookie(&query.state);
+    let name = login_cookie_name(&query.state);
     let fields: Vec<&str> =
         console.cookie(&headers, &name).unwrap_or_default().split('.').collect();
-    let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login()) };
+    let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login_error()) };
     if state != query.state {
-        return Err(unknown_login());
+        return Err(unknown_login_error());
     }
     let decode = |text| {
         String::from_utf8(URL_SAFE_NO_PAD.decode(text).unwrap_or_default()).unwrap_or_default()
@@ -212,10 +216,10 @@ pub(crate) async fn start_step_up(
     };
     // The content security policy does not let a form redirect to another site.
     let refresh = (header::REFRESH, format!("0; url={}", login.url));
-    let browser = user.console.secret();
+    let browser = user.console.random_secret();
     let cookie =
         (header::SET_COOKIE, user.console.set_cookie(STEP_UP_COOKIE, &browser, LOGIN_VALID));
-    *user.session.pending_vote.lock() = Some(PendingVote { login, browser, vote });
+    *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie: browser, vote });
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
 }
 

@@ -57,12 +57,12 @@ pub(crate) struct BrowserSession {
 }
 
 impl BrowserSession {
-    fn is_current(&self, now: Timestamp) -> bool {
+    fn is_unexpired(&self, now: Timestamp) -> bool {
         now < self.started_at.plus(SESSION_VALID)
     }
 
     /// Returns the user's token, and renews it first if that is due.
-    pub(crate) async fn token(&self, console: &Arc<Console>) -> PageResult<String> {
+    pub(crate) async fn fresh_token(&self, console: &Arc<Console>) -> PageResult<String> {
         let mut tokens = Arc::clone(&self.tokens).lock_owned().await;
         if tokens.refresh_token.is_empty() || console.now() < tokens.refresh_at {
             return Ok(tokens.token.clone());
@@ -108,13 +108,13 @@ impl Console {
         login: v1::FederatedLoginReply,
         provider: String,
     ) -> String {
-        let (id, now) = (self.secret(), self.now());
+        let (id, now) = (self.random_secret(), self.now());
         // The forms in the same user's other tabs must keep working.
         let replaced = self.end_session(headers).filter(|it| it.principal == login.principal);
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
-            csrf: replaced.map_or_else(|| self.secret(), |it| it.csrf.clone()),
+            csrf: replaced.map_or_else(|| self.random_secret(), |it| it.csrf.clone()),
             started_at: now,
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),
@@ -123,7 +123,7 @@ impl Console {
             export: Mutex::default(),
         };
         let mut sessions = self.sessions.0.lock();
-        sessions.retain(|_, other| other.is_current(now));
+        sessions.retain(|_, other| other.is_unexpired(now));
         let own = || sessions.iter().filter(|(_, other)| other.principal == session.principal);
         let oldest = own().min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
         if let Some(oldest) = oldest.filter(|_| own().count() >= SESSIONS_PER_USER_MAX) {
@@ -140,7 +140,7 @@ impl Console {
     /// Returns the session that the request's cookie names.
     pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
         let session = self.sessions.0.lock().get(&self.session_key(headers)?).cloned();
-        session.filter(|session| session.is_current(self.now()))
+        session.filter(|session| session.is_unexpired(self.now()))
     }
 
     /// Removes and returns the session that the request's cookie names.

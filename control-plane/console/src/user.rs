@@ -64,10 +64,13 @@ pub(crate) struct SignedInUser {
 
 impl SignedInUser {
     /// Authenticates a request. A session whose token is refused ends.
-    pub(crate) async fn of(console: &Arc<Console>, headers: &HeaderMap) -> PageResult<Self> {
+    pub(crate) async fn authenticate(
+        console: &Arc<Console>,
+        headers: &HeaderMap,
+    ) -> PageResult<Self> {
         let session =
             console.session(headers).ok_or_else(|| Status::unauthenticated("no session"))?;
-        let token = session.token(console).await?;
+        let token = session.fresh_token(console).await?;
         let reply = console.client(&token).who_am_i(v1::Empty {}).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated) {
             console.end_session(headers);
@@ -85,7 +88,7 @@ impl SignedInUser {
         self.console.now().0
     }
 
-    pub(crate) fn is_in(&self, groups: &[&str]) -> bool {
+    pub(crate) fn is_in_any_group(&self, groups: &[&str]) -> bool {
         self.principal.groups.iter().any(|group| groups.contains(&group.as_str()))
     }
 

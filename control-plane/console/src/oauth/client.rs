@@ -30,7 +30,7 @@ pub(super) fn is_loopback(url: &Url) -> bool {
 }
 
 /// Parses an address to which a browser may carry an authorization code.
-fn redirect_url(text: &str) -> Option<Url> {
+fn parse_redirect_url(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
     let is_application = url.scheme().contains('.') || EDITOR_SCHEMES.contains(&url.scheme());
     let is_plain =
@@ -42,7 +42,7 @@ impl OAuthClient {
     /// Returns the client's ID, or the reason why it cannot be registered.
     pub(super) fn id(&self) -> Result<String, &'static str> {
         if self.redirect_uris.is_empty()
-            || self.redirect_uris.iter().any(|it| redirect_url(it).is_none())
+            || self.redirect_uris.iter().any(|it| parse_redirect_url(it).is_none())
         {
             return Err(
                 "each redirect URI must use https, a loopback address or an application's own scheme",
@@ -61,12 +61,12 @@ impl OAuthClient {
     }
 
     /// Returns `wanted` if it is registered. The port of a loopback address may differ (RFC 8252).
-    pub(super) fn redirect(&self, wanted: &str) -> Option<Url> {
+    pub(super) fn registered_redirect(&self, wanted: &str) -> Option<Url> {
         if let ("", [only]) = (wanted, self.redirect_uris.as_slice()) {
-            return redirect_url(only);
+            return parse_redirect_url(only);
         }
         let comparable = |text: &str| {
-            let mut url = redirect_url(text)?;
+            let mut url = parse_redirect_url(text)?;
             if is_loopback(&url) {
                 url.set_port(None).ok()?;
             }
@@ -74,7 +74,7 @@ impl OAuthClient {
         };
         let key = comparable(wanted)?;
         self.redirect_uris.iter().find(|it| comparable(it).as_ref() == Some(&key))?;
-        redirect_url(wanted)
+        parse_redirect_url(wanted)
     }
 }
 
@@ -109,9 +109,19 @@ mod tests {
     }
 
     #[test]
-    fn only_the_port_of_a_loopback_address_may_differ() {
-        assert!(client("http://127.0.0.1/cb").redirect("http://127.0.0.1:5000/cb").is_some());
-        assert!(client("http://127.0.0.1/cb").redirect("http://127.0.0.1:5000/other").is_none());
-        assert!(client("https://a.example/cb").redirect("https://a.example:5000/cb").is_none());
+    fn redirect_uri_must_match_exactly_except_for_a_loopback_port() {
+        assert!(
+            client("http://127.0.0.1/cb").registered_redirect("http://127.0.0.1:5000/cb").is_some()
+        );
+        assert!(
+            client("http://127.0.0.1/cb")
+                .registered_redirect("http://127.0.0.1:5000/other")
+                .is_none()
+        );
+        assert!(
+            client("https://a.example/cb")
+                .registered_redirect("https://a.example:5000/cb")
+                .is_none()
+        );
     }
 }

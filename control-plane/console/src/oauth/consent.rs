@@ -11,8 +11,8 @@ use writ_model::DelegationAmounts;
 use writ_model::text::grouped;
 use writ_proto::v1;
 
-use super::binding;
 use super::client::{OAuthClient, is_loopback};
+use super::code_binding_digest;
 use crate::error::{PageError, PageResult};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{PrincipalName, Untrusted};
@@ -57,13 +57,16 @@ struct CheckedRequest {
 
 /// Checks a request. An error is shown here, because a redirect would let anybody use the console to
 /// forward browsers to a site of their choice.
-async fn check(user: &SignedInUser, request: &AuthorizationRequest) -> PageResult<CheckedRequest> {
+async fn check_request(
+    user: &SignedInUser,
+    request: &AuthorizationRequest,
+) -> PageResult<CheckedRequest> {
     let client = OAuthClient::from_id(&request.client_id).ok_or_else(|| {
         PageError::invalid(
             "This client is not registered. Remove Writ from the client, and add it again.",
         )
     })?;
-    let redirect = client.redirect(&request.redirect_uri);
+    let redirect = client.registered_redirect(&request.redirect_uri);
     let redirect = redirect
         .ok_or_else(|| PageError::invalid("The client did not register this `redirect_uri`."))?;
     let has_pkce =
@@ -93,7 +96,7 @@ if request.resource.is_empty() { "The client sent no `resource`, so its environm
 }
 
 /// Says who receives the token. The client's name is its own claim, so this is what the user can check.
-fn destination(redirect: &Url) -> Markup {
+fn render_destination(redirect: &Url) -> Markup {
     html! {
         @if is_loopback(redirect) { "A program on this computer" }
         @else if redirect.scheme() == "https" { "The web site " strong { (Untrusted(redirect.host_str().unwrap_or_default())) } }
@@ -101,13 +104,13 @@ fn destination(redirect: &Url) -> Markup {
     }
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
     RawQuery(query): RawQuery,
 ) -> PageResult {
     let CheckedRequest { client_name, redirect, environment, agents } =
-        check(&user, &request).await?;
+        check_request(&user, &request).await?;
     let Some(default_agent) = agents.first() else {
         return Err(PageError::forbidden(
             "There is no agent yet. An administrator adds one with `writ identities add`.",
@@ -133,7 +136,7 @@ pub(crate) async fn show(
             }
             dl.facts {
                 (fact("Client", &html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } }))
-                (fact("Access goes to", &destination(&redirect)))
+                (fact("Access goes to", &render_destination(&redirect)))
                 (fact("Acts for", &html! { (PrincipalName(&user.principal.id)) }))
                 (text_fact("Environment", &environment))
                 (text_fact("Budget", &budget))
@@ -157,12 +160,12 @@ pub(crate) async fn show(
     Ok(Page::new("Authorize an agent", content))
 }
 
-pub(crate) async fn decide(
+pub(crate) async fn submit_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
     Form(form): Form<ConsentForm>,
 ) -> PageResult<Response> {
-    let CheckedRequest { mut redirect, environment, .. } = check(&user, &request).await?;
+    let CheckedRequest { mut redirect, environment, .. } = check_request(&user, &request).await?;
     let (name, value, title) = if form.allow {
         let digest = super::redirect_digest(redirect.as_str());
         let start = v1::StartDelegationRequest {
@@ -171,7 +174,11 @@ pub(crate) async fn decide(
             purpose: form.purpose,
             valid_ms: u64::from(form.hours) * 3_600_000,
             budget: None,
-            oauth_binding: binding(&request.code_challenge, &request.client_id, &digest),
+            oauth_binding: code_binding_digest(
+                &request.code_challenge,
+                &request.client_id,
+                &digest,
+            ),
         };
         (
             "code",

@@ -28,14 +28,14 @@ const BODY_BYTES_MAX: usize = 16 * 1024;
 /// Returns the endpoints that programs call. They use no cookie, and so need no CSRF token.
 pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
-        .route("/.well-known/oauth-authorization-server", get(metadata))
-        .route("/oauth/register", post(register))
-        .route("/oauth/token", post(token))
+        .route("/.well-known/oauth-authorization-server", get(serve_metadata))
+        .route("/oauth/register", post(register_client))
+        .route("/oauth/token", post(exchange_code))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
 }
 
 /// Returns the digest that ties an authorization code to its PKCE challenge and its client.
-fn binding(challenge: &str, client_id: &str, redirect_digest: &str) -> String {
+fn code_binding_digest(challenge: &str, client_id: &str, redirect_digest: &str) -> String {
     hex::encode(Sha256::digest(json!([challenge, client_id, redirect_digest]).to_string()))
 }
 
@@ -45,16 +45,16 @@ fn redirect_digest(uri: &str) -> String {
     URL_SAFE_NO_PAD.encode(Sha256::digest(normalized))
 }
 
-fn reply(status: StatusCode, body: Value) -> Response {
+fn json_reply(status: StatusCode, body: Value) -> Response {
     (status, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response()
 }
 
-fn refuse(error: &str, description: &str) -> Response {
-    reply(StatusCode::BAD_REQUEST, json!({ "error": error, "error_description": description }))
+fn error_reply(error: &str, description: &str) -> Response {
+    json_reply(StatusCode::BAD_REQUEST, json!({ "error": error, "error_description": description }))
 }
 
 /// Serves the server's metadata (RFC 8414).
-async fn metadata(State(console): State<Arc<Console>>) -> Json<Value> {
+async fn serve_metadata(State(console): State<Arc<Console>>) -> Json<Value> {
     let url = &console.settings.url;
     Json(json!({
         "issuer": url,
@@ -69,10 +69,10 @@ async fn metadata(State(console): State<Arc<Console>>) -> Json<Value> {
     }))
 }
 
-async fn register(client: Result<Json<OAuthClient>, JsonRejection>) -> Response {
+async fn register_client(client: Result<Json<OAuthClient>, JsonRejection>) -> Response {
     let client = match client {
         Ok(Json(client)) => client,
-        Err(rejection) => return refuse("invalid_client_metadata", &rejection.body_text()),
+        Err(rejection) => return error_reply("invalid_client_metadata", &rejection.body_text()),
     };
     let registered = |id| {
         json!({
@@ -85,8 +85,8 @@ async fn register(client: Result<Json<OAuthClient>, JsonRejection>) -> Response 
         })
     };
     match client.id() {
-        Ok(id) => reply(StatusCode::CREATED, registered(id)),
-        Err(reason) => refuse("invalid_redirect_uri", reason),
+        Ok(id) => json_reply(StatusCode::CREATED, registered(id)),
+        Err(reason) => error_reply("invalid_redirect_uri", reason),
     }
 }
 
@@ -100,19 +100,19 @@ struct TokenRequest {
     redirect_uri: String,
 }
 
-async fn token(
+async fn exchange_code(
     State(console): State<Arc<Console>>,
     request: Result<Form<TokenRequest>, FormRejection>,
 ) -> Response {
     let request = match request {
         Ok(Form(request)) if request.grant_type == "authorization_code" => request,
         Ok(_) => {
-            return refuse(
+            return error_reply(
                 "unsupported_grant_type",
                 "a delegation is not renewed; authorize again",
             );
         }
-        Err(rejection) => return refuse("invalid_request", &rejection.body_text()),
+        Err(rejection) => return error_reply("invalid_request", &rejection.body_text()),
     };
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
     let (code, digest) = request.code.rsplit_once('.').unwrap_or_default();
@@ -124,22 +124,22 @@ async fn token(
     let redemption = v1::RedeemConsoleLinkRequest {
         code: code.to_owned(),
         console: (console.ports.proof)(),
-        oauth_binding: binding(&challenge, &request.client_id, &digest),
+        oauth_binding: code_binding_digest(&challenge, &request.client_id, &digest),
     };
     match console.client("").redeem_console_link(redemption).await.map(tonic::Response::into_inner)
     {
         Ok(v1::LogInReply { token, expires_at_micros, .. }) => {
             let seconds = (expires_at_micros - console.now().0).max(0) / time::SECOND;
-            reply(
+            json_reply(
                 StatusCode::OK,
                 json!({ "access_token": token, "token_type": "Bearer", "expires_in": seconds }),
             )
         }
-        Err(status) if status.code() == tonic::Code::PermissionDenied => refuse(
+        Err(status) if status.code() == tonic::Code::PermissionDenied => error_reply(
             "invalid_grant",
             "the code was already used, has expired, or is for another request",
         ),
-        Err(status) => reply(
+        Err(status) => json_reply(
             StatusCode::SERVICE_UNAVAILABLE,
             json!({ "error": "temporarily_unavailable", "error_description": status.message() }),
         ),

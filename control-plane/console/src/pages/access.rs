@@ -10,7 +10,9 @@ use writ_proto::v1::{self, SessionState};
 use crate::error::{PageError, PageResult};
 use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
-use crate::view::{self, Page, Tone, badge, counted, fact, link, live, text_fact, time};
+use crate::view::{
+    self, Page, Tone, badge, counted, fact, live_region, query_url, text_fact, time,
+};
 
 /// The prefix of each kind of principal, and the label of its tab.
 const KINDS: [(&str, &str); 3] = [("user", "People"), ("agent", "Agents"), ("service", "Services")];
@@ -27,11 +29,11 @@ pub(crate) struct AccessQuery {
 }
 
 /// Renders a list below the tabs and the search form. `kind` is empty for sessions.
-fn page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> Page {
+fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> Page {
     let principals = KINDS.map(|(tab, label)| {
-        (label.to_owned(), link("/access/principals", &[("kind", tab)]), tab == kind)
+        (label.to_owned(), query_url("/access/principals", &[("kind", tab)]), tab == kind)
     });
-    let principals = principals.into_iter().filter(|_| user.is_in(READERS));
+    let principals = principals.into_iter().filter(|_| user.is_in_any_group(READERS));
     let tabs: Vec<_> = [("Live sessions".to_owned(), "/access".to_owned(), kind.is_empty())]
         .into_iter()
         .chain(principals)
@@ -44,42 +46,43 @@ fn page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> 
             (view::input(if kind.is_empty() { "Name or database" } else { "Name or group" }, "search", "search", &query.search))
             button.primary { "Search" }
         }
-        (live("access", list))
+        (live_region("access", list))
     };
     Page::new("Access", content)
 }
 
-fn contains(search: &str, texts: &[&str]) -> bool {
+fn matches_search(search: &str, texts: &[&str]) -> bool {
     let search = search.trim().to_lowercase();
     texts.iter().any(|text| text.to_lowercase().contains(&search))
 }
 
-async fn edges(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
+async fn load_edge_sessions(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
     Ok(user.client().list_sessions(v1::ListSessionsRequest::default()).await?.into_inner().edges)
 }
 
-pub(crate) async fn sessions(
+pub(crate) async fn show_sessions(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let (edges, databases) = (edges(&user).await?, user.environments().await?.databases);
+    let (edges, databases) =
+        (load_edge_sessions(&user).await?, user.environments().await?.databases);
     let all = edges
         .iter()
         .flat_map(|edge| edge.sessions.iter().map(move |session| (&edge.edge, session)));
     let is_found = |it: &v1::LiveSession| {
-        contains(&query.search, &[&it.principal, &it.on_behalf_of.join(" "), &it.database])
+        matches_search(&query.search, &[&it.principal, &it.on_behalf_of.join(" "), &it.database])
     };
     let mut sessions: Vec<_> = all.filter(|(_, session)| is_found(session)).collect();
     sessions.sort_by_key(|(_, session)| (session.opened_at_micros, &session.session));
     let (shown, pages) = view::paginate(&sessions, query.page, |page| {
-        link("/access", &[("search", &query.search), ("page", page)])
+        query_url("/access", &[("search", &query.search), ("page", page)])
     });
     // A user who gets no list of databases sees only the sessions of databases that the user owns.
     // Several environments may have the name. The control plane checks the exact database.
     let may_end = |name: &str| {
         let owners: Vec<&str> =
             databases.iter().filter(|it| it.name == name).map(|it| it.owner.as_str()).collect();
-        user.is_in(ADMINS) || owners.is_empty() || user.is_in(&owners)
+        user.is_in_any_group(ADMINS) || owners.is_empty() || user.is_in_any_group(&owners)
     };
     let rows = html! { @for (edge, session) in shown { (session_row(edge, session, may_end(&session.database))) } };
     let list = html! {
@@ -91,11 +94,11 @@ pub(crate) async fn sessions(
         }
         section.card {
             h2 { (counted(sessions.len() as u64, "session")) }
-            @if shown.is_empty() { (view::empty("No session matches", "A session appears here when a client connects through an edge.")) }
+            @if shown.is_empty() { (view::empty_state("No session matches", "A session appears here when a client connects through an edge.")) }
             @else { (view::table("Sessions", &["Who", "Database", "Client", "Connected", "State", "#Statements", "Action"], &rows)) (pages) }
         }
     };
-    Ok(page(&user, &query, "", &list).refresh(Some(5)))
+    Ok(render_page(&user, &query, "", &list).with_refresh(Some(5)))
 }
 
 fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
@@ -110,51 +113,54 @@ fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
     };
     html! {
         tr {
-            th.name scope="row" { (text::actor(&session.principal, &session.on_behalf_of.join(","))) }
+            th.name scope="row" { (text::render_actor(&session.principal, &session.on_behalf_of.join(","))) }
             td { (Untrusted(&session.database)) small { (Untrusted(edge)) } }
             td.name { (Excerpt(&session.application_name, 63)) small { (Untrusted(&session.client_address)) } }
-            td { (time::moment(session.opened_at_micros)) }
+            td { (time::render_time(session.opened_at_micros)) }
             td.name {
                 (badge(tone, state))
                 @if !session.approval.is_empty() { " " a href={ "/approvals/" (session.approval) } { "Request" } }
                 @if !session.statement_text.is_empty() { small { code { (Excerpt(&session.statement_text, 60)) } } }
             }
             td.number { (grouped(session.statements)) }
-            td { @if may_end { a.button.small href=(link("/access/end-session", &[("id", &session.session)])) { "End session…" } } }
+            td { @if may_end { a.button.small href=(query_url("/access/end-session", &[("id", &session.session)])) { "End session…" } } }
         }
     }
 }
 
-async fn identities(user: &SignedInUser) -> PageResult<Vec<v1::Principal>> {
+async fn load_principals(user: &SignedInUser) -> PageResult<Vec<v1::Principal>> {
     Ok(user.client().list_identities(v1::Empty {}).await?.into_inner().principals)
 }
 
-pub(crate) async fn principals(
+pub(crate) async fn show_principals(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
     let (kind, label) = KINDS.into_iter().find(|(kind, _)| *kind == query.kind).unwrap_or(KINDS[0]);
-    let mut principals = identities(&user).await?;
+    let mut principals = load_principals(&user).await?;
     principals.retain(|it| {
         it.id.starts_with(kind)
-            && contains(
+            && matches_search(
                 &query.search,
                 &[&it.id, &it.display_name, &it.shown_groups(user.now()).join(" ")],
             )
     });
     let url = |page: &str| {
-        link("/access/principals", &[("kind", kind), ("search", &query.search), ("page", page)])
+        query_url(
+            "/access/principals",
+            &[("kind", kind), ("search", &query.search), ("page", page)],
+        )
     };
     let (shown, pages) = view::paginate(&principals, query.page, url);
     let rows = html! {
         @for it in shown {
             tr {
-                th.name scope="row" { (text::actor(&it.id, &it.on_behalf_of)) small { (Excerpt(&it.display_name, 80)) } }
+                th.name scope="row" { (text::render_actor(&it.id, &it.on_behalf_of)) small { (Excerpt(&it.display_name, 80)) } }
                 td.wide { @for group in &it.shown_groups(user.now()) { code.chip { (Untrusted(group)) } " " } }
                 td { (if it.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }) }
                 td.actions {
-                    a.button.small href=(link("/audit", &[("person", &it.id)])) { "Activity" } " "
-                    @if user.is_in(ADMINS) && !it.disabled { a.button.small href=(link("/access/disable", &[("id", &it.id)])) { "Disable…" } }
+                    a.button.small href=(query_url("/audit", &[("person", &it.id)])) { "Activity" } " "
+                    @if user.is_in_any_group(ADMINS) && !it.disabled { a.button.small href=(query_url("/access/disable", &[("id", &it.id)])) { "Disable…" } }
                 }
             }
         }
@@ -162,23 +168,23 @@ pub(crate) async fn principals(
     let list = html! {
         section.card {
             h2 { (label) " " span.muted { (principals.len()) } }
-            @if shown.is_empty() { (view::empty("Nobody matches", "People appear after their first single sign-on. Add services and agents with `writ identities add`.")) }
+            @if shown.is_empty() { (view::empty_state("Nobody matches", "People appear after their first single sign-on. Add services and agents with `writ identities add`.")) }
             @else { (view::table(label, &["Name", "Groups", "Status", "Actions"], &rows)) (pages) }
         }
     };
-    Ok(page(&user, &query, kind, &list))
+    Ok(render_page(&user, &query, kind, &list))
 }
 
 /// Renders a page that asks before an action, or reports it.
-fn dialog(title: &str, content: &Markup) -> Page {
+fn render_dialog(title: &str, content: &Markup) -> Page {
     Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
 }
 
-pub(crate) async fn confirm_end(
+pub(crate) async fn confirm_end_session(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let session = edges(&user)
+    let session = load_edge_sessions(&user)
         .await?
         .into_iter()
         .flat_map(|edge| edge.sessions)
@@ -186,14 +192,14 @@ pub(crate) async fn confirm_end(
     let session = session.ok_or_else(|| {
         PageError::not_found("This session has already ended, or its edge is not answering.")
     })?;
-    Ok(dialog(
+    Ok(render_dialog(
         "End this session?",
         &html! {
             dl.facts {
-                (fact("Who", &text::actor(&session.principal, &session.on_behalf_of.join(","))))
+                (fact("Who", &text::render_actor(&session.principal, &session.on_behalf_of.join(","))))
                 (text_fact("Database", &session.database))
                 (text_fact("Application", &session.application_name))
-                (fact("Connected", &time::moment(session.opened_at_micros)))
+                (fact("Connected", &time::render_time(session.opened_at_micros)))
             }
             p { "Its open transaction is rolled back. The client can connect again." }
             form.stack method="post" action="/access/end-session" {
@@ -213,7 +219,7 @@ pub(crate) async fn end_session(
     let request = v1::KillSessionRequest { session: form.id, reason: form.reason };
     let session =
         user.client().kill_session(request).await?.into_inner().session.unwrap_or_default();
-    Ok(dialog(
+    Ok(render_dialog(
         "Session ended",
         &html! {
             p { "The session of " (PrincipalName(&session.principal)) " on " (Untrusted(&session.database)) " has ended." }
@@ -226,14 +232,14 @@ pub(crate) async fn confirm_disable(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let principal = identities(&user).await?.into_iter().find(|it| it.id == query.id);
+    let principal = load_principals(&user).await?.into_iter().find(|it| it.id == query.id);
     let principal = principal
         .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
-    Ok(dialog(
+    Ok(render_dialog(
         "Disable this account?",
         &html! {
             dl.facts {
-                (fact("Account", &text::actor(&principal.id, &principal.on_behalf_of)))
+                (fact("Account", &text::render_actor(&principal.id, &principal.on_behalf_of)))
                 (text_fact("Name", &principal.display_name))
                 (text_fact("Groups", &principal.shown_groups(user.now()).join(", ")))
             }
@@ -248,7 +254,7 @@ pub(crate) async fn confirm_disable(
     ))
 }
 
-pub(crate) async fn disable(
+pub(crate) async fn disable_principal(
     Extension(user): CurrentUser,
     Form(form): Form<AccessQuery>,
 ) -> PageResult {
@@ -256,8 +262,8 @@ pub(crate) async fn disable(
         v1::command::Command::DisablePrincipal(v1::DisablePrincipal { id: form.id.clone() });
     let reply = user.submit(command).await?;
     let list =
-        link("/access/principals", &[("kind", form.id.split(':').next().unwrap_or_default())]);
-    Ok(dialog(
+        query_url("/access/principals", &[("kind", form.id.split(':').next().unwrap_or_default())]);
+    Ok(render_dialog(
         "Account disabled",
         &html! {
             p { (PrincipalName(&form.id)) " can no longer connect." }

@@ -7,22 +7,24 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
-use super::audit::{decision_cell, find_statements, sql_excerpt, time_input, voters, with_period};
+use super::audit::{
+    decision_cell, find_statements, render_voters, sql_excerpt, time_input, with_default_period,
+};
 use super::audit_filter::AuditFilter;
 use crate::error::PageResult;
-use crate::lake::{LakeRow, literal};
+use crate::lake::{LakeRow, sql_literal};
 use crate::login::redirect;
 use crate::user::{ADMINS, CurrentUser, SignedInUser};
 use crate::view::text::{self, Untrusted};
 use crate::view::{
-    self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, link, select, time,
+    self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, query_url, select, time,
 };
 
-pub(crate) async fn show(
+pub(crate) async fn show_agents(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_period(&user, filter);
+    let filter = with_default_period(&user, filter);
     let mut delegations =
         user.client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
     let person = filter.person.trim();
@@ -45,12 +47,12 @@ pub(crate) async fn show(
         }
         section.card {
             h2 { (counted(delegations.len() as u64, "active delegation")) }
-            @if delegations.is_empty() { (view::empty("No agent is at work", "Start one with `writ agent run`, or connect an editor with `writ mcp config`.")) }
+            @if delegations.is_empty() { (view::empty_state("No agent is at work", "Start one with `writ agent run`, or connect an editor with `writ mcp config`.")) }
             @else { (view::table("Delegations", &["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"], &rows)) }
             @if delegations.len() > PAGE_ROWS { p.hint { "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others." } }
         }
         // An agent must be stoppable while the lake is down.
-        (activity(&user, &filter).await.unwrap_or_else(|error| error.notice()))
+        (render_activity(&user, &filter).await.unwrap_or_else(|error| error.render_notice()))
     };
     Ok(Page::new("Agents", content))
 }
@@ -58,16 +60,16 @@ pub(crate) async fn show(
 fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
     html! {
         tr {
-            td.name { (text::actor(&delegation.agent, &delegation.person)) }
+            td.name { (text::render_actor(&delegation.agent, &delegation.person)) }
             td.wide {
-                a href=(link("/agents", &[("delegation", &delegation.id)])) { (Untrusted(&delegation.purpose)) }
+                a href=(query_url("/agents", &[("delegation", &delegation.id)])) { (Untrusted(&delegation.purpose)) }
                 @if !delegation.tags_read.is_empty() { small { "Has read " @for tag in &delegation.tags_read { (badge(Tone::Info, tag)) " " } } }
             }
             td { (Untrusted(&delegation.environment)) }
             td { (delegation.most_used()) }
-            td { (time::moment(delegation.expires_at_micros)) }
+            td { (time::render_time(delegation.expires_at_micros)) }
             td {
-                @if delegation.person == user.principal.id || user.is_in(ADMINS) {
+                @if delegation.person == user.principal.id || user.is_in_any_group(ADMINS) {
                     form method="post" action="/agents/stop" {
                         (user.csrf_field())
                         button.small.danger name="id" value=(delegation.id) { "Stop" }
@@ -79,30 +81,30 @@ fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
 }
 
 /// Renders the agents' statements, each with its purpose and the people who answered for it.
-async fn activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
+async fn render_activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
     let (of_agents, mut lake) =
-        (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake().await?);
+        (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake_session().await?);
     let columns = "purpose, command_tag, approval_id";
     let (total, rows, older) = find_statements(&mut lake, &of_agents, columns, "/agents").await?;
     let held: Vec<String> = rows
         .iter()
         .map(|row| row.text("approval_id"))
         .filter(|id| !id.is_empty())
-        .map(literal)
+        .map(sql_literal)
         .collect();
     let query = format!(
         "SELECT approval_id, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id IN ({})",
         held.join(", ")
     );
-    let approvals = if held.is_empty() { Vec::new() } else { lake.rows(query).await? };
+    let approvals = if held.is_empty() { Vec::new() } else { lake.query_rows(query).await? };
     let approval_of = |row: &LakeRow| {
         approvals.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
     };
     let body = html! {
         @for row in &rows {
             tr {
-                td { (time::optional(row.time("time"))) }
-                td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+                td { (time::render_optional(row.time("time"))) }
+                td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
                 td.wide {
                     a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) }
                     @if !row.text("purpose").is_empty() { small { "Purpose: " (Untrusted(row.text("purpose"))) } }
@@ -114,7 +116,7 @@ async fn activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Marku
                     @else if row.text("sqlstate").is_empty() { (Untrusted(row.text("command_tag"))) }
                     @else { (badge(Tone::Neutral, "Failed")) small { "SQLSTATE " (Untrusted(row.text("sqlstate"))) } }
                 }
-                td { @if let Some(approval) = approval_of(row) { (voters(approval)) } }
+                td { @if let Some(approval) = approval_of(row) { (render_voters(approval)) } }
             }
         }
     };
@@ -122,7 +124,7 @@ async fn activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Marku
         (view::scope_notice(lake.scope()))
         section.card {
             h2 { (counted(total, "statement")) " by agents" }
-            @if rows.is_empty() { (view::empty("No statement matches", "Write a name as `dana`, and check the period.")) }
+            @if rows.is_empty() { (view::empty_state("No statement matches", "Write a name as `dana`, and check the period.")) }
             @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "Outcome", "People"], &body)) }
             @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
         }
@@ -134,7 +136,7 @@ pub(crate) struct StopForm {
     id: String,
 }
 
-pub(crate) async fn stop(
+pub(crate) async fn stop_delegation(
     Extension(user): CurrentUser,
     Form(StopForm { id }): Form<StopForm>,
 ) -> PageResult<Response> {

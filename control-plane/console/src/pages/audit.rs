@@ -30,15 +30,15 @@ const VIEWS: [(&str, &str); 3] = [
     ("/audit/completeness", "Completeness"),
 ];
 
-pub(super) fn with_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
+pub(super) fn with_default_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
     if filter.from.is_empty() && filter.to.is_empty() {
-        filter.from = time::iso((user.now() - DEFAULT_PERIOD) / time::DAY * time::DAY);
+        filter.from = time::format_iso((user.now() - DEFAULT_PERIOD) / time::DAY * time::DAY);
     }
     filter
 }
 
 /// Renders a view with its search form. `fields` go before the period.
-fn page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> Page {
+fn render_page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> Page {
     let period =
         AuditFilter { from: filter.from.clone(), to: filter.to.clone(), ..AuditFilter::default() };
     let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), period.url(tab), tab == path));
@@ -58,7 +58,7 @@ fn page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> 
 }
 
 pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
-    let value = super::audit_filter::parse_time(value).map(time::iso).unwrap_or_default();
+    let value = super::audit_filter::parse_time(value).map(time::format_iso).unwrap_or_default();
     input(label, "datetime-local", name, &value)
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn environment_field(user: &SignedInUser, current: &str) -> Pag
 }
 
 /// Renders a list of results with its total, and a link to the next page.
-fn results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>) -> Markup {
+fn render_results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>) -> Markup {
     html! {
         (view::scope_notice(lake.scope()))
         section.card aria-labelledby="total" {
@@ -81,7 +81,7 @@ fn results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>
     }
 }
 
-fn position(filter: &AuditFilter) -> PageResult<Option<u32>> {
+fn parse_page_cursor(filter: &AuditFilter) -> PageResult<Option<u32>> {
     let parsed = (!filter.after.is_empty()).then(|| filter.after.parse()).transpose();
     parsed.map_err(|_| PageError::invalid("the parameter `after` must be a number"))
 }
@@ -94,8 +94,8 @@ pub(super) async fn find_statements(
     columns: &str,
     path: &str,
 ) -> PageResult<(u64, Vec<LakeRow>, Option<String>)> {
-    let source = filter.statements()?;
-    let total = lake.count(&source).await?;
+    let source = filter.statements_source()?;
+    let total = lake.count_rows(&source).await?;
     let before = filter
         .after
         .parse::<u64>()
@@ -106,7 +106,7 @@ pub(super) async fn find_statements(
          left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
         PAGE_ROWS + 1
     );
-    let mut rows = lake.rows(query).await?;
+    let mut rows = lake.query_rows(query).await?;
     let older = rows.get(PAGE_ROWS).map(|_| {
         AuditFilter { after: rows[PAGE_ROWS - 1].text("lake_index").to_owned(), ..filter.clone() }
             .url(path)
@@ -115,16 +115,16 @@ pub(super) async fn find_statements(
     Ok((total, rows, older))
 }
 
-pub(crate) async fn statements(
+pub(crate) async fn show_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_period(&user, filter);
-    let mut lake = user.lake().await?;
+    let filter = with_default_period(&user, filter);
+    let mut lake = user.lake_session().await?;
     let (total, rows, older) =
         find_statements(&mut lake, &filter, "environment, database, rows", "/audit").await?;
     let list = match rows.is_empty() {
-        true => view::empty(
+        true => view::empty_state(
             "No statement matches",
             "A misspelt name also gives this result. Write names as `dana`, `customers` and `customers.ssn`, in the same case as the database, and check the period.",
         ),
@@ -149,19 +149,19 @@ pub(crate) async fn statements(
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
     };
-    Ok(page(
+    Ok(render_page(
         "/audit",
         &filter,
         &fields,
-        &results(&lake, &counted(total, "statement"), &list, older),
+        &render_results(&lake, &counted(total, "statement"), &list, older),
     ))
 }
 
 fn statement_row(row: &LakeRow) -> Markup {
     html! {
         tr {
-            td { (time::optional(row.time("time"))) }
-            td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+            td { (time::render_optional(row.time("time"))) }
+            td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
             td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
             td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
             td { (decision_cell(row)) }
@@ -192,19 +192,22 @@ pub(super) fn sql_excerpt(sql: &str) -> Markup {
     html! { @if sql.trim().is_empty() { "SQL not shown" } @else { code { (Excerpt(sql, 110)) } } }
 }
 
-pub(crate) async fn approvals(
+pub(crate) async fn show_approvals(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_period(&user, filter);
-    let (source, skipped, mut lake) =
-        (filter.approvals()?, position(&filter)?.unwrap_or(0), user.lake().await?);
-    let total = lake.count(&source).await?;
+    let filter = with_default_period(&user, filter);
+    let (source, skipped, mut lake) = (
+        filter.approvals_source()?,
+        parse_page_cursor(&filter)?.unwrap_or(0),
+        user.lake_session().await?,
+    );
+    let total = lake.count_rows(&source).await?;
     let query = format!(
         "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, confirmed_by, approved_by, denied_by, \
          left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
     );
-    let rows = lake.rows(query).await?;
+    let rows = lake.query_rows(query).await?;
     let shown = u64::from(skipped) + PAGE_ROWS as u64;
     let older = (shown < total).then(|| {
         AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
@@ -212,17 +215,20 @@ pub(crate) async fn approvals(
     let body = html! {
         @for row in &rows {
             tr {
-                td { (time::optional(row.time("time"))) }
-                td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+                td { (time::render_optional(row.time("time"))) }
+                td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
                 td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (sql_excerpt(row.text("sql"))) } }
                 td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
                 td { (view::status_badge(row.text("status"))) }
-                td { (voters(row)) }
+                td { (render_voters(row)) }
             }
         }
     };
     let list = match rows.is_empty() {
-        true => view::empty("No approval request matches", "Try a longer period or fewer filters."),
+        true => view::empty_state(
+            "No approval request matches",
+            "Try a longer period or fewer filters.",
+        ),
         false => view::table(
             "Approvals",
             &["Time", "Requester", "Statement", "Database", "Status", "Voters"],
@@ -235,16 +241,16 @@ pub(crate) async fn approvals(
         (select("Status", "status", &filter.status, statuses))
         (environment_field(&user, &filter.environment).await?)
     };
-    Ok(page(
+    Ok(render_page(
         "/audit/approvals",
         &filter,
         &fields,
-        &results(&lake, &counted(total, "request"), &list, older),
+        &render_results(&lake, &counted(total, "request"), &list, older),
     ))
 }
 
-/// Renders the voters in a row of the `approvals` table.
-pub(super) fn voters(row: &LakeRow) -> Markup {
+/// Renders the voters in a row of the `show_approvals` table.
+pub(super) fn render_voters(row: &LakeRow) -> Markup {
     html! {
         @for (column, vote) in [("confirmed_by", " confirmed"), ("approved_by", " approved"), ("denied_by", " denied")] {
             @for voter in row.text(column).split(',').filter(|it| !it.is_empty()) { div { (PrincipalName(voter)) (vote) } }
@@ -263,33 +269,33 @@ pub(super) fn require_all_records(lake: &LakeSession) -> PageResult<()> {
     }
 }
 
-pub(crate) async fn completeness(
+pub(crate) async fn show_completeness(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let (filter, mut lake) = (with_period(&user, filter), user.lake().await?);
+    let (filter, mut lake) = (with_default_period(&user, filter), user.lake_session().await?);
     require_all_records(&lake)?;
-    let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period()?);
-    let total = lake.count(&source).await?;
+    let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
+    let total = lake.count_rows(&source).await?;
     let gaps = lake
-        .rows(format!(
+        .query_rows(format!(
             "SELECT time, source, reason FROM {source} ORDER BY time DESC LIMIT {PAGE_ROWS}"
         ))
         .await?;
     let query = format!(
         "SELECT time, number, tree_size, root FROM checkpoints WHERE {} ORDER BY number DESC LIMIT 10",
-        filter.period()?
+        filter.period_condition()?
     );
-    let checkpoints = lake.rows(query).await?;
+    let checkpoints = lake.query_rows(query).await?;
     let gap_rows = html! {
         @for gap in &gaps {
-            tr { td { (time::optional(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
+            tr { td { (time::render_optional(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
         }
     };
     let checkpoint_rows = html! {
         @for it in &checkpoints {
             tr {
-                td { (time::optional(it.time("time"))) }
+                td { (time::render_optional(it.time("time"))) }
                 td.number { (grouped(it.number("number"))) }
                 td.number { (grouped(it.number("tree_size"))) }
                 td.wide { code { (Untrusted(it.text("root").trim_start_matches("\\x"))) } }
@@ -300,7 +306,7 @@ pub(crate) async fn completeness(
         section.card aria-labelledby="total" {
             h2 #total { (counted(total, "gap")) }
             @if gaps.is_empty() {
-                (view::empty("No edge has reported lost records", "An edge that is offline may still hold records. The System page shows each edge."))
+                (view::empty_state("No edge has reported lost records", "An edge that is offline may still hold records. The System page shows each edge."))
             } @else { (view::table("Gaps", &["Time", "Source", "Cause"], &gap_rows)) }
         }
         section.card {
@@ -309,5 +315,5 @@ pub(crate) async fn completeness(
             (view::table("Checkpoints", &["Signed", "#Number", "#Records covered", "Merkle root"], &checkpoint_rows))
         }
     };
-    Ok(page("/audit/completeness", &filter, &html! {}, &content))
+    Ok(render_page("/audit/completeness", &filter, &html! {}, &content))
 }

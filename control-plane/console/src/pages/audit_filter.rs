@@ -5,10 +5,10 @@ use serde::Deserialize;
 use writ_evidence::Moment;
 
 use crate::error::{PageError, PageResult};
-use crate::lake::{literal, timestamp};
-use crate::view::link;
+use crate::lake::{sql_literal, sql_timestamp};
+use crate::view::query_url;
 
-/// The condition on `access` for sensitive data that the database returned.
+/// The condition on `access_conditions` for sensitive data that the database returned.
 pub(super) const SENSITIVE_READ: &str =
     "operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL";
 
@@ -47,16 +47,16 @@ pub(super) fn parse_time(text: &str) -> PageResult<i64> {
         .map_err(|error| PageError::invalid(error.to_string()))
 }
 
-fn equalities<'c>(pairs: &'c [(&str, &String)]) -> impl Iterator<Item = String> + 'c {
+fn equality_conditions<'c>(pairs: &'c [(&str, &String)]) -> impl Iterator<Item = String> + 'c {
     let present = pairs.iter().filter(|(_, value)| !value.is_empty());
-    present.map(|(column, value)| format!("{column} = {}", literal(value)))
+    present.map(|(column, value)| format!("{column} = {}", sql_literal(value)))
 }
 
 /// Returns a condition that matches `name` with or without its qualifiers, such as `ssn` and
 /// `customers.ssn`. `columns` go from the name outwards.
 fn name_condition(name: &str, columns: &[&str]) -> Option<String> {
     // A name can itself contain dots and blanks, so every reading of it is tried.
-    let values = format!("({}, {})", literal(name), literal(name.trim()));
+    let values = format!("({}, {})", sql_literal(name), sql_literal(name.trim()));
     let reading = |parts: usize| {
         let qualified: Vec<&str> = columns.iter().take(parts).rev().copied().collect();
         format!("{} IN {values}", qualified.join(" || '.' || "))
@@ -86,7 +86,7 @@ impl AuditFilter {
             to,
             after,
         } = self;
-        link(
+        query_url(
             path,
             &[
                 ("person", person),
@@ -116,30 +116,30 @@ impl AuditFilter {
     }
 
     /// Returns the condition for the period, which every table with a `time` accepts.
-    pub(super) fn period(&self) -> PageResult<String> {
+    pub(super) fn period_condition(&self) -> PageResult<String> {
         let mut conditions = vec!["true".to_owned()];
         for (operator, text) in [(">=", &self.from), ("<", &self.to)] {
             if !text.is_empty() {
-                conditions.push(format!("time {operator} {}", timestamp(parse_time(text)?)));
+                conditions.push(format!("time {operator} {}", sql_timestamp(parse_time(text)?)));
             }
         }
         Ok(conditions.join(" AND "))
     }
 
-    /// Returns the conditions that `statements`, `access` and `approvals` all accept.
-    pub(super) fn common(&self) -> PageResult<String> {
+    /// Returns the conditions that `statements_source`, `access_conditions` and `approvals_source` all accept.
+    pub(super) fn common_conditions(&self) -> PageResult<String> {
         let exact = [
             ("environment", &self.environment),
             ("database", &self.database),
             ("actor_user", &self.actor),
         ];
         let mut conditions: Vec<String> =
-            [self.period()?].into_iter().chain(equalities(&exact)).collect();
+            [self.period_condition()?].into_iter().chain(equality_conditions(&exact)).collect();
         let person = self.person.trim();
         if !person.is_empty() {
             let ids = ["", "user:", "service:", "agent:"].map(|kind| format!("{kind}{person}"));
             let is_one = |id: &String| {
-                let (id, listed) = (literal(id), literal(&format!(",{id},")));
+                let (id, listed) = (sql_literal(id), sql_literal(&format!(",{id},")));
                 format!("actor_user = {id} OR strpos(',' || on_behalf_of || ',', {listed}) > 0")
             };
             conditions.push(format!("({})", ids.each_ref().map(is_one).join(" OR ")));
@@ -147,9 +147,10 @@ impl AuditFilter {
         Ok(conditions.join(" AND "))
     }
 
-    /// Returns the conditions on `access`, beyond [`Self::common`].
-    pub(super) fn access(&self) -> PageResult<Vec<String>> {
-        let mut conditions: Vec<String> = equalities(&[("schema_name", &self.schema)]).collect();
+    /// Returns the conditions on `access_conditions`, beyond [`Self::common_conditions`].
+    pub(super) fn access_conditions(&self) -> PageResult<Vec<String>> {
+        let mut conditions: Vec<String> =
+            equality_conditions(&[("schema_name", &self.schema)]).collect();
         conditions.extend(name_condition(&self.table, &["relation_name", "schema_name"]));
         conditions
             .extend(name_condition(&self.column, &["column_name", "relation_name", "schema_name"]));
@@ -167,17 +168,17 @@ impl AuditFilter {
     }
 
     /// Returns the table and the WHERE clause for the matching statements.
-    pub(super) fn statements(&self) -> PageResult<String> {
-        let (common, access) = (self.common()?, self.access()?);
+    pub(super) fn statements_source(&self) -> PageResult<String> {
+        let (common, access) = (self.common_conditions()?, self.access_conditions()?);
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
-            [common.clone()].into_iter().chain(equalities(&exact)).collect();
+            [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();
         // A dry run is a second record of a held statement, so it is listed only on request.
         if self.decision == "dry_run" {
             conditions.push("effect = 'dry_run'".to_owned());
         } else {
             conditions.push("effect <> 'dry_run'".to_owned());
-            conditions.extend(equalities(&[("decision", &self.decision)]));
+            conditions.extend(equality_conditions(&[("decision", &self.decision)]));
         }
         if !self.sensitive.is_empty() {
             conditions.push("effect = 'forwarded'".to_owned());
@@ -192,13 +193,13 @@ impl AuditFilter {
     }
 
     /// Returns the table and the WHERE clause for the matching approvals.
-    pub(super) fn approvals(&self) -> PageResult<String> {
-        let statuses: Vec<String> = self.status.split(',').map(literal).collect();
+    pub(super) fn approvals_source(&self) -> PageResult<String> {
+        let statuses: Vec<String> = self.status.split(',').map(sql_literal).collect();
         let status = if self.status.is_empty() {
             String::new()
         } else {
             format!(" AND status IN ({})", statuses.join(", "))
         };
-        Ok(format!("approvals WHERE {}{status}", self.common()?))
+        Ok(format!("approvals WHERE {}{status}", self.common_conditions()?))
     }
 }

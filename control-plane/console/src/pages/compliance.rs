@@ -25,7 +25,7 @@ use crate::evidence_export::{EvidenceExport, EvidencePack, PackOptions, TestOutc
 use crate::login::redirect;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Message, PrincipalName};
-use crate::view::{self, Page, Tone, badge, counted, input, link, live, time};
+use crate::view::{self, Page, Tone, badge, counted, input, live_region, query_url, time};
 
 const FRAMEWORKS: [(&str, Framework); 3] = [
     ("soc2", Framework::Soc2),
@@ -53,7 +53,7 @@ pub(crate) struct ComplianceQuery {
 }
 
 impl ComplianceQuery {
-    fn options(&self, now: i64) -> PageResult<(Framework, PackOptions)> {
+    fn pack_options(&self, now: i64) -> PageResult<(Framework, PackOptions)> {
         let known = FRAMEWORKS
             .into_iter()
             .find(|(name, _)| self.framework.is_empty() || *name == self.framework);
@@ -87,10 +87,10 @@ fn last_day(options: &PackOptions) -> String {
     options.to.map(|end| end.plus(-time::DAY).short()).unwrap_or_default()
 }
 
-fn url(options: &PackOptions, framework: &str) -> String {
+fn page_url(options: &PackOptions, framework: &str) -> String {
     let [dormant, leaver, review] =
         [options.dormant_days, options.leaver_hours, options.review_days].map(|it| it.to_string());
-    link(
+    query_url(
         "/compliance",
         &[
             ("framework", framework),
@@ -105,15 +105,15 @@ fn url(options: &PackOptions, framework: &str) -> String {
 
 /// Returns the session's export. The user's rights are checked again, because they may have changed.
 async fn current_export(user: &SignedInUser) -> PageResult<Option<Arc<EvidenceExport>>> {
-    require_all_records(&user.lake().await?)?;
+    require_all_records(&user.lake_session().await?)?;
     Ok(user.session.export.lock().clone())
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_compliance(
     Extension(user): CurrentUser,
     Query(query): Query<ComplianceQuery>,
 ) -> PageResult {
-    let (framework, options) = query.options(user.now())?;
+    let (framework, options) = query.pack_options(user.now())?;
     let export = match current_export(&user).await?.filter(|export| export.options == options) {
         Some(export) => export,
         None => EvidenceExport::start(&user, options.clone()).await?,
@@ -121,7 +121,7 @@ pub(crate) async fn show(
     let mut outcome = export.outcome.clone();
     let _ = tokio::time::timeout(EXPORT_WAIT, outcome.wait_for(Option::is_some)).await;
     let outcome = outcome.borrow().clone();
-    let again = html! { form method="post" action=(url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
+    let again = html! { form method="post" action=(page_url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
     let results = match &outcome {
         None => {
             html! { .card.empty { p { strong { "Testing the controls…" } } progress aria-label="Testing the controls" {} p.muted { "Writ reads and verifies every audit record of the period." } } }
@@ -134,11 +134,11 @@ pub(crate) async fn show(
             }
         },
         Some(Ok(pack)) => {
-            html! { (conclusion(&user, &export, pack, &again)) (controls(framework, pack)) }
+            html! { (render_conclusion(&user, &export, pack, &again)) (render_controls(framework, pack)) }
         }
     };
     let tabs = FRAMEWORKS
-        .map(|(name, it)| (it.controls().title.clone(), url(&options, name), it == framework));
+        .map(|(name, it)| (it.controls().title.clone(), page_url(&options, name), it == framework));
     let content = html! {
         (view::heading("Compliance", "Your controls, tested against the audit log. This is evidence for an audit, not an auditor's opinion."))
         (view::tabs("Frameworks", &tabs))
@@ -151,21 +151,21 @@ pub(crate) async fn show(
             (input("Access review every (days)", "number", "review_days", &options.review_days.to_string()))
             button { "Apply" }
         }
-        (live("results", &results))
+        (live_region("results", &results))
     };
-    Ok(Page::new("Compliance", content).refresh(outcome.is_none().then_some(1)))
+    Ok(Page::new("Compliance", content).with_refresh(outcome.is_none().then_some(1)))
 }
 
-pub(crate) async fn run_again(
+pub(crate) async fn restart_export(
     Extension(user): CurrentUser,
     Query(query): Query<ComplianceQuery>,
 ) -> PageResult<Response> {
-    let (_, options) = query.options(user.now())?;
+    let (_, options) = query.pack_options(user.now())?;
     user.session.export.lock().take();
-    Ok(redirect(&user.console, &url(&options, options.framework)))
+    Ok(redirect(&user.console, &page_url(&options, options.framework)))
 }
 
-fn conclusion(
+fn render_conclusion(
     user: &SignedInUser,
     export: &EvidenceExport,
     pack: &EvidencePack,
@@ -191,7 +191,7 @@ fn conclusion(
                 .notice.warning { strong { "Completeness" } ul { @for gap in &pack.results.incomplete { li { (Message(gap)) } } } }
             }
             p.hint {
-                "Tested " (time::moment(export.started_at.micros())) " on " (counted(pack.summary.records, "audit record"))
+                "Tested " (time::render_time(export.started_at.micros())) " on " (counted(pack.summary.records, "audit record"))
                 ", for the period from " (export.options.from.short()) " to " (export.end.short()) " UTC."
             }
         }
@@ -220,13 +220,13 @@ fn control_state(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
     }
 }
 
-fn controls(framework: Framework, pack: &EvidencePack) -> Markup {
+fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
     let catalog = framework.controls();
     let elsewhere = html! {
         @for it in &catalog.not_shown { tr { th scope="row" { (it.id) } td.wide { (it.why) } td.wide { (it.elsewhere) } } }
     };
     html! {
-        section.card.list aria-label="Controls" { @for it in &catalog.shown { (control(it, pack)) } }
+        section.card.list aria-label="Controls" { @for it in &catalog.shown { (render_control(it, pack)) } }
         details.card {
             summary { (counted(catalog.not_shown.len() as u64, "control")) " need evidence from other systems" }
             (view::table("Controls outside Writ", &["Control", "Subject", "Evidence"], &elsewhere))
@@ -234,7 +234,7 @@ fn controls(framework: Framework, pack: &EvidencePack) -> Markup {
     }
 }
 
-fn control(control: &Control, pack: &EvidencePack) -> Markup {
+fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
     let tests: Vec<_> =
         control.tests.iter().map(|id| pack.results.tests.iter().find(|it| it.id == *id)).collect();
     let (tone, state) = control_state(&tests);
@@ -270,7 +270,7 @@ fn test_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
                 (title)
                 @if !test.items.is_empty() {
                     ul.items {
-                        @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::moment(it.time.micros())) } }
+                        @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::render_time(it.time.micros())) } }
                         @if more > 0 { li { "The evidence pack lists " (grouped(more as u64)) " more." } }
                     }
                 }
@@ -282,7 +282,7 @@ fn test_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
 }
 
 /// Sends the pack whose results the page showed.
-pub(crate) async fn download(
+pub(crate) async fn download_pack(
     Extension(user): CurrentUser,
     Form(form): Form<ComplianceQuery>,
 ) -> PageResult<Response> {

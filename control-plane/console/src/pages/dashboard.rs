@@ -14,7 +14,7 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::chart::{self, ChartColumn};
 use crate::view::text::Untrusted;
 use crate::view::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::view::{self, DECISIONS, Page, Tone, badge, count_link, counted, live};
+use crate::view::{self, DECISIONS, Page, Tone, badge, count_link, counted, live_region};
 
 /// The name, label and length of each period.
 const PERIODS: [(&str, &str, i64); 5] = [
@@ -62,8 +62,8 @@ struct StatementCounts {
 
 impl StatementCounts {
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
-        let source = filter.statements()?;
-        let groups = lake.rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
+        let source = filter.statements_source()?;
+        let groups = lake.query_rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
         // The chart starts at the first statement, so that a new installation has more than one column.
         let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
         let interval =
@@ -72,7 +72,7 @@ impl StatementCounts {
             "SELECT floor(extract(epoch FROM time) / {})::bigint AS bucket, decision, count(*) AS n FROM {source} GROUP BY 1, 2",
             interval / SECOND
         );
-        let rows = lake.rows(query).await?;
+        let rows = lake.query_rows(query).await?;
         let column = |bucket: i64| {
             let name = bucket.to_string();
             let count = |decision| {
@@ -102,7 +102,7 @@ impl StatementCounts {
 }
 
 /// Warns of each service that is in observe mode.
-async fn observed_services(user: &SignedInUser) -> PageResult<Markup> {
+async fn observe_mode_warnings(user: &SignedInUser) -> PageResult<Markup> {
     let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals = user.client().list_approvals(request).await?.into_inner().approvals;
     let active =
@@ -112,13 +112,13 @@ async fn observed_services(user: &SignedInUser) -> PageResult<Markup> {
             p.notice.warning {
                 (badge(Tone::Warning, "Observe mode")) " "
                 a href={ "/approvals/" (approval.id) } { (Untrusted(approval.request.as_ref().map_or("", |it| &it.principal))) }
-                " runs statements that policy would hold, until " (time::moment(approval.access_ends_at_micros)) "."
+                " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) "."
             }
         }
     })
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_dashboard(
     Extension(user): CurrentUser,
     Query(query): Query<DashboardQuery>,
 ) -> PageResult {
@@ -130,23 +130,23 @@ pub(crate) async fn show(
     let (now, step) = (user.now(), if length > HOUR { HOUR } else { MINUTE });
     let from = (now - length) / step * step;
     let filter = AuditFilter {
-        from: time::iso(from),
+        from: time::format_iso(from),
         environment: query.environment,
         ..AuditFilter::default()
     };
-    let mut lake = user.lake().await?;
+    let mut lake = user.lake_session().await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
     let panels = html! {
         (view::scope_notice(lake.scope()))
-        (observed_services(&user).await?)
-        (totals(&counts, &filter))
-        (timeline(&counts, &filter))
+        (observe_mode_warnings(&user).await?)
+        (render_totals(&counts, &filter))
+        (render_timeline(&counts, &filter))
         .columns.even {
-            (sensitive_data(&mut lake, &filter).await?)
-            .stack { (actors(&counts, &filter)) (completeness(&user, &mut lake, &filter).await?) }
+            (render_sensitive_data(&mut lake, &filter).await?)
+            .stack { (render_actor_kinds(&counts, &filter)) (render_completeness(&user, &mut lake, &filter).await?) }
         }
-        (approvals(&mut lake, &filter).await?)
-        p.hint { "From " (time::moment(from)) " to " (time::moment(now)) }
+        (render_approvals(&mut lake, &filter).await?)
+        p.hint { "From " (time::render_time(from)) " to " (time::render_time(now)) }
     };
     let content = html! {
         .toolbar {
@@ -157,44 +157,44 @@ pub(crate) async fn show(
                 button { "Apply" }
             }
         }
-        (live("panels", &panels))
+        (live_region("panels", &panels))
     };
-    Ok(Page::new("Dashboard", content).refresh(Some(if counts.interval < MINUTE {
+    Ok(Page::new("Dashboard", content).with_refresh(Some(if counts.interval < MINUTE {
         10
     } else {
         60
     })))
 }
 
-fn figure(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Markup {
+fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Markup {
     html! {
         a.figure href=(url) {
-            span.label { @if let Some(tone) = tone { span class={ "dot " (tone.class()) } {} } (label) } " "
+            span.label { @if let Some(tone) = tone { span class={ "dot " (tone.css_class()) } {} } (label) } " "
             strong { (value) }
         }
     }
 }
 
-fn totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     html! {
         .figures.cards {
-            (figure(&filter.url("/audit"), "Statements", None, &grouped(counts.count("", ""))))
+            (render_stat_tile(&filter.url("/audit"), "Statements", None, &grouped(counts.count("", ""))))
             @for (decision, label, tone) in DECISIONS {
                 @let url = filter.statements_url(|it| decision.clone_into(&mut it.decision));
-                (figure(&url, label, Some(tone), &grouped(counts.count(decision, ""))))
+                (render_stat_tile(&url, label, Some(tone), &grouped(counts.count(decision, ""))))
             }
         }
     }
 }
 
-fn timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
-    let interval = time::duration(counts.interval);
+fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+    let interval = time::format_duration(counts.interval);
     let rows = html! {
         @for column in counts.columns.iter().rev().filter(|it| it.total() > 0) {
-            @let from = time::iso(column.start).max(filter.from.clone());
-            @let slice = AuditFilter { from, to: time::iso(column.start + counts.interval), ..filter.clone() };
+            @let from = time::format_iso(column.start).max(filter.from.clone());
+            @let slice = AuditFilter { from, to: time::format_iso(column.start + counts.interval), ..filter.clone() };
             tr {
-                td { (time::moment(column.start)) }
+                td { (time::render_time(column.start)) }
                 @for ((decision, ..), (.., count)) in DECISIONS.iter().zip(&column.segments) {
                     td.number { (count_link(*count, &slice.statements_url(|it| (*decision).clone_into(&mut it.decision)))) }
                 }
@@ -205,9 +205,9 @@ fn timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
         section.card {
             h2 { "Statements by decision " span.muted { "per " (interval) } }
             @if counts.groups.is_empty() {
-                (view::empty("No statements in this period", "Statements appear a few seconds after a client sends them through an edge. For sample traffic, start Writ with `writ dev --demo`."))
+                (view::empty_state("No statements in this period", "Statements appear a few seconds after a client sends them through an edge. For sample traffic, start Writ with `writ dev --demo`."))
             } @else {
-                (chart::stacked_columns(&format!("Statements per {interval}, by decision. The table below has the numbers."), &counts.columns))
+                (chart::draw_stacked_columns(&format!("Statements per {interval}, by decision. The table below has the numbers."), &counts.columns))
                 details #timeline {
                     summary { "Show as a table" }
                     (view::table("Statements over time", &["From", "#Allowed", "#Masked", "#Held", "#Denied"], &rows))
@@ -217,7 +217,7 @@ fn timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     }
 }
 
-fn actors(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_actor_kinds(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     let largest =
         ACTOR_KINDS.map(|(kind, _)| counts.count("", kind)).into_iter().max().unwrap_or(0);
     let rows = html! {
@@ -225,7 +225,7 @@ fn actors(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
             @let of_kind = AuditFilter { kind: kind.to_owned(), ..filter.clone() };
             tr {
                 th scope="row" { (label) }
-                td.fill { (chart::bar(&DECISIONS.map(|(decision, _, tone)| (tone, counts.count(decision, kind))), largest)) }
+                td.fill { (chart::draw_bar(&DECISIONS.map(|(decision, _, tone)| (tone, counts.count(decision, kind))), largest)) }
                 td.number { (count_link(counts.count("", kind), &of_kind.url("/audit"))) }
                 td.number { (count_link(counts.count("deny", kind), &of_kind.statements_url(|it| "deny".clone_into(&mut it.decision)))) }
             }
@@ -239,7 +239,7 @@ pub(super) const READ_COUNTS: &str = "count(DISTINCT CASE WHEN masked THEN state
     count(DISTINCT CASE WHEN NOT masked THEN statement_id END) AS unmasked_reads";
 
 /// Renders the two cells for a row with [`READ_COUNTS`]. `None` counts as no reads.
-pub(super) fn read_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
+pub(super) fn read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
     html! {
         @for how in ["masked", "unmasked"] {
             @let count = row.map_or(0, |row| row.number(&format!("{how}_reads")));
@@ -248,21 +248,21 @@ pub(super) fn read_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup 
     }
 }
 
-async fn sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source = format!("access WHERE {} AND {SENSITIVE_READ}", filter.common()?);
+async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+    let source = format!("access WHERE {} AND {SENSITIVE_READ}", filter.common_conditions()?);
     let query = format!(
         "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, {READ_COUNTS} FROM {source} \
          GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {TOP_COLUMNS}"
     );
-    let columns = lake.rows(query).await?;
+    let columns = lake.query_rows(query).await?;
     // Records keep arriving, so the totals come second. They are then never below a row.
-    let totals = lake.row(format!("SELECT {READ_COUNTS} FROM {source}")).await?;
+    let totals = lake.query_row(format!("SELECT {READ_COUNTS} FROM {source}")).await?;
     let rows = html! {
         @for row in &columns {
             @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());
             tr {
                 th.name scope="row" { code { (Untrusted(&table)) "." (Untrusted(&column)) } small { (Untrusted(&database)) " · " (Untrusted(row.text("tag"))) } }
-                (read_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
+                (read_count_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
             }
         }
     };
@@ -272,24 +272,24 @@ async fn sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageRes
             .figures {
                 @for (how, label) in [("masked", "Read masked"), ("unmasked", "Read unmasked")] {
                     @let count = totals.as_ref().map_or(0, |row| row.number(&format!("{how}_reads")));
-                    (figure(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &grouped(count)))
+                    (render_stat_tile(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &grouped(count)))
                 }
             }
-            @if columns.is_empty() { (view::empty("No sensitive column was read", "Writ finds sensitive columns by their names and values.")) }
+            @if columns.is_empty() { (view::empty_state("No sensitive column was read", "Writ finds sensitive columns by their names and values.")) }
             @else { (view::table("Most read sensitive columns", &["Column", "#Masked", "#Unmasked"], &rows)) }
         }
     })
 }
 
-async fn approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source = filter.approvals()?;
+async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+    let source = filter.approvals_source()?;
     let groups =
-        lake.rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
+        lake.query_rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
     let query = format!(
         "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint AS median \
          FROM {source} AND status IN ('granted', 'used', 'denied')"
     );
-    let median = lake.row(query).await?.and_then(|row| row.text("median").parse().ok());
+    let median = lake.query_row(query).await?.and_then(|row| row.text("median").parse().ok());
     let count = |statuses: &str| {
         groups
             .iter()
@@ -305,15 +305,15 @@ async fn approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<M
         section.card {
             h2 { "Approvals" }
             .figures {
-                @for (statuses, label, tone) in STATUSES { (figure(&url(statuses), label, Some(tone), &grouped(count(statuses)))) }
-                (figure(&url("granted,used,denied"), "Median time to decide", None, &median.map_or_else(|| "None".to_owned(), time::duration)))
+                @for (statuses, label, tone) in STATUSES { (render_stat_tile(&url(statuses), label, Some(tone), &grouped(count(statuses)))) }
+                (render_stat_tile(&url("granted,used,denied"), "Median time to decide", None, &median.map_or_else(|| "None".to_owned(), time::format_duration)))
             }
-            (chart::bar(&segments, segments.iter().map(|(_, count)| count).sum()))
+            (chart::draw_bar(&segments, segments.iter().map(|(_, count)| count).sum()))
         }
     })
 }
 
-async fn completeness(
+async fn render_completeness(
     user: &SignedInUser,
     lake: &mut LakeSession,
     filter: &AuditFilter,
@@ -324,9 +324,13 @@ async fn completeness(
             html! { p.muted { "Only auditors and administrators can check this." } },
         ));
     }
-    let gaps = lake.count(&format!("gaps WHERE kind = 'gap' AND {}", filter.period()?)).await?;
+    let gaps = lake
+        .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
+        .await?;
     let checkpoint = lake
-        .row("SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned())
+        .query_row(
+            "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned(),
+        )
         .await?;
     let nodes = user.client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
     let troubled =
@@ -341,9 +345,9 @@ async fn completeness(
             @else { (badge(Tone::Good, "No gaps reported")) }
         }
         .figures {
-            (figure(&url, "Gaps", None, &grouped(gaps)))
-            (figure(&url, "Signed records", None, &grouped(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
+            (render_stat_tile(&url, "Gaps", None, &grouped(gaps)))
+            (render_stat_tile(&url, "Signed records", None, &grouped(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
         }
-        p.hint { "Last checkpoint: " (time::optional(checkpoint.and_then(|row| row.time("time")))) }
+        p.hint { "Last checkpoint: " (time::render_optional(checkpoint.and_then(|row| row.time("time")))) }
     }))
 }

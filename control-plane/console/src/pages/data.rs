@@ -8,12 +8,12 @@ use writ_model::database_reference;
 use writ_proto::v1;
 
 use super::audit_filter::{AuditFilter, SENSITIVE_READ};
-use super::dashboard::{READ_COUNTS, read_cells};
+use super::dashboard::{READ_COUNTS, read_count_cells};
 use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::user::{CurrentUser, OPERATORS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{self, Page, Tone, badge, counted, link, time};
+use crate::view::{self, Page, Tone, badge, counted, query_url, time};
 
 /// The period over which reads are counted.
 const PERIOD: i64 = 30 * time::DAY;
@@ -29,11 +29,11 @@ pub(crate) struct DataQuery {
 }
 
 fn period_start(user: &SignedInUser) -> String {
-    time::iso((user.now() - PERIOD) / time::DAY * time::DAY)
+    time::format_iso((user.now() - PERIOD) / time::DAY * time::DAY)
 }
 
 /// Returns the filter for the database `NAME` or `ENVIRONMENT/NAME`, from a given time on.
-fn filter_for(reference: &str, from: String) -> AuditFilter {
+fn database_filter(reference: &str, from: String) -> AuditFilter {
     let (environment, database) = reference.rsplit_once('/').unwrap_or(("", reference));
     let (environment, database) = (environment.to_owned(), database.to_owned());
     AuditFilter { environment, database, from, ..AuditFilter::default() }
@@ -47,22 +47,25 @@ fn heading() -> Markup {
 }
 
 /// Returns the page for a user to whom the control plane lists no database.
-fn without_databases(user: &SignedInUser) -> PageResult {
-    if !user.is_in(OPERATORS) {
+fn no_databases_page(user: &SignedInUser) -> PageResult {
+    if !user.is_in_any_group(OPERATORS) {
         return Err(PageError::forbidden(
             "Members of `admins`, `auditors` and `dba` can open this page.",
         ));
     }
     let advice = "Add one with `writ databases add`. Writ then classifies its columns.";
-    Ok(Page::new("Data", html! { (heading()) .card { (view::empty("No databases yet", advice)) } }))
+    Ok(Page::new(
+        "Data",
+        html! { (heading()) .card { (view::empty_state("No databases yet", advice)) } },
+    ))
 }
 
-pub(crate) async fn columns(
+pub(crate) async fn show_columns(
     Extension(user): CurrentUser,
     Query(query): Query<DataQuery>,
 ) -> PageResult {
     let databases = user.environments().await?.databases;
-    let Some(first) = databases.first() else { return without_databases(&user) };
+    let Some(first) = databases.first() else { return no_databases_page(&user) };
     let reference =
         |it: &v1::Database| match databases.iter().filter(|other| other.name == it.name).count() {
             1 => it.name.clone(),
@@ -85,17 +88,17 @@ pub(crate) async fn columns(
         .collect();
     columns.retain(|it| !it.tag.is_empty() && is_found(it));
     let url = |page: &str| {
-        link("/data", &[("database", &database), ("search", &query.search), ("page", page)])
+        query_url("/data", &[("database", &database), ("search", &query.search), ("page", page)])
     };
     let (shown, pages) = view::paginate(&columns, query.page, url);
-    let filter = filter_for(&database, period_start(&user));
-    let mut lake = user.lake().await?;
+    let filter = database_filter(&database, period_start(&user));
+    let mut lake = user.lake_session().await?;
     let reads = format!(
         "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS} \
          FROM access WHERE {} AND {SENSITIVE_READ} GROUP BY 1, 2, 3",
-        filter.common()?
+        filter.common_conditions()?
     );
-    let reads = lake.rows(reads).await?;
+    let reads = lake.query_rows(reads).await?;
     let rows = html! {
         @for column in shown {
             @let names = [column.schema.as_str(), &column.relation, &column.column];
@@ -113,8 +116,8 @@ pub(crate) async fn columns(
         (view::scope_notice(lake.scope()))
         section.card {
             h2 { (counted(columns.len() as u64, "sensitive column")) " " span.muted { "of " (counted(examined, "column")) " examined" } }
-            @if examined == 0 { (view::empty("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
-            @else if shown.is_empty() { (view::empty("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
+            @if examined == 0 { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
+            @else if shown.is_empty() { (view::empty_state("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
             @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
         }
         @if !untrusted.is_empty() {
@@ -145,7 +148,7 @@ fn column_row(
                 small { (Excerpt(&column.reason, 100)) }
             }
             td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
-            (read_cells(reads, &filter))
+            (read_count_cells(reads, &filter))
         }
     }
 }
@@ -154,7 +157,7 @@ fn column_name(filter: &AuditFilter) -> Markup {
     html! { code { @if filter.schema != "public" { (Untrusted(&filter.schema)) "." } (Untrusted(&filter.table)) "." (Untrusted(&filter.column)) } }
 }
 
-pub(crate) async fn readers(
+pub(crate) async fn show_column_readers(
     Extension(user): CurrentUser,
     Query(query): Query<AuditFilter>,
 ) -> PageResult {
@@ -171,21 +174,21 @@ pub(crate) async fn readers(
         from: period_start(&user),
         ..AuditFilter::default()
     };
-    let mut lake = user.lake().await?;
+    let mut lake = user.lake_session().await?;
     let query = format!(
         "SELECT actor_user, max(time) AS last, {READ_COUNTS} FROM access WHERE {} AND {} AND {SENSITIVE_READ} \
          GROUP BY 1 ORDER BY unmasked_reads DESC, masked_reads DESC, 1 LIMIT {}",
-        filter.common()?,
-        filter.access()?.join(" AND "),
+        filter.common_conditions()?,
+        filter.access_conditions()?.join(" AND "),
         READERS_MAX + 1
     );
-    let readers = lake.rows(query).await?;
+    let readers = lake.query_rows(query).await?;
     let rows = html! {
         @for row in readers.iter().take(READERS_MAX) {
             tr {
                 th.name scope="row" { (PrincipalName(row.text("actor_user"))) }
-                td { (time::optional(row.time("last"))) }
-                (read_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
+                td { (time::render_optional(row.time("last"))) }
+                (read_count_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
             }
         }
     };
@@ -195,13 +198,13 @@ pub(crate) async fn readers(
     };
     let content = html! {
         header.heading {
-            p.muted { a href=(link("/data", &[("database", &reference)])) { "Data" } " / " (Untrusted(&filter.database)) }
+            p.muted { a href=(query_url("/data", &[("database", &reference)])) { "Data" } " / " (Untrusted(&filter.database)) }
             h1 { "Who read " (column_name(&filter)) }
         }
         (view::scope_notice(lake.scope()))
         section.card {
             h2 { "Last 30 days" }
-            @if readers.is_empty() { (view::empty("Nobody read this column", "Only reads since the column was classified as sensitive are counted.")) }
+            @if readers.is_empty() { (view::empty_state("Nobody read this column", "Only reads since the column was classified as sensitive are counted.")) }
             @else { (view::table("Readers", &["Reader", "Last read", "#Masked reads", "#Unmasked reads"], &rows)) }
             @if readers.len() > READERS_MAX { p.hint { "Only the first " (READERS_MAX) " readers are shown." } }
         }

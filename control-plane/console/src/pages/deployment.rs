@@ -10,19 +10,19 @@ use writ_model::approval::deployment::{
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use super::inbox::is_own;
+use super::inbox::is_own_request;
 use crate::error::PageResult;
 use crate::lake::LakeRow;
 use crate::login;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Untrusted, sql_block};
-use crate::view::{Tone, badge, fact, link, table, text_fact, time};
+use crate::view::{Tone, badge, fact, query_url, table, text_fact, time};
 
 /// The most statements that the page lists.
 pub(super) const STATEMENTS_MAX: usize = 200;
 
 /// Ends a running deployment.
-pub(crate) async fn end(
+pub(crate) async fn end_deployment(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
 ) -> PageResult<Response> {
@@ -31,10 +31,10 @@ pub(crate) async fn end(
     Ok(login::redirect(&user.console, &format!("/approvals/{id}")))
 }
 
-pub(super) fn request(deployment: &RequestedDeployment) -> Markup {
+pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
     html! {
         h3 { "Access" }
-        p class={ "notice " (Tone::Warning.class()) } { (ACCESS_WARNING) }
+        p class={ "notice " (Tone::Warning.css_class()) } { (ACCESS_WARNING) }
         dl.facts { @for (title, text) in deployment.terms() { (text_fact(title, &text)) } }
         p.hint { (GUARD_WARNING) }
         h3 { "The requester's claim" }
@@ -48,7 +48,7 @@ pub(super) fn request(deployment: &RequestedDeployment) -> Markup {
 }
 
 /// Returns the state of a request, where a deployment's differs from a statement's.
-pub(super) fn verdict<'a>(
+pub(super) fn status_summary<'a>(
     user: &SignedInUser,
     approval: &'a v1::Approval,
 ) -> Option<(Tone, &'static str, &'a str)> {
@@ -68,7 +68,7 @@ pub(super) fn verdict<'a>(
             "It starts once no other deployment to the database is running.",
         ),
         (ApprovalStatus::Denied, _) => (Tone::Bad, "Denied.", "The command did not run."),
-        (ApprovalStatus::Pending, _) if is_own(approval, user) => (
+        (ApprovalStatus::Pending, _) if is_own_request(approval, user) => (
             Tone::Warning,
             "Waiting for approval.",
             "To withdraw the request, stop `writ migrate`.",
@@ -78,7 +78,7 @@ pub(super) fn verdict<'a>(
 }
 
 /// Renders the report and the statements. `statements` is `None` if the lake has not answered yet.
-pub(super) fn run(
+pub(super) fn render_run(
     user: &SignedInUser,
     approval: &v1::Approval,
     statements: Option<PageResult<Vec<LakeRow>>>,
@@ -87,7 +87,7 @@ pub(super) fn run(
     html! {
         @if run.ended_at.is_none() {
             form.decision method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.danger { "End the deployment" } }
-            p.hint { "Ending it rolls back its open transactions. It ends by itself when its command exits, and at the latest at " (time::moment(run.until.0)) "." }
+            p.hint { "Ending it rolls back its open transactions. It ends by itself when its command exits, and at the latest at " (time::render_time(run.until.0)) "." }
         } @else {
             h3 { "Changes" }
             @if let Some(report) = &run.report {
@@ -98,28 +98,28 @@ pub(super) fn run(
         @match statements {
             Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
             Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
-                @let remarks = writ_sql::uncommitted(rows.iter().map(recorded));
+                @let remarks = writ_sql::uncommitted(rows.iter().map(to_recorded_query));
                 @for (position, row) in rows.iter().enumerate() {
                     tr {
                         td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
-                        td { (result(row, remarks.get(&position).copied())) }
+                        td { (render_result(row, remarks.get(&position).copied())) }
                     }
                 }
             })),
             Some(Err(_)) => p { "They are unknown, because the lake is not available." },
             None => p { "Looking them up…" },
         }
-        p.hint { "This list has up to " (STATEMENTS_MAX) " statements, and no plain reads. " a href=(link("/audit", &[("delegation", &approval.id)])) { "The audit log has all of them." } }
+        p.hint { "This list has up to " (STATEMENTS_MAX) " statements, and no plain reads. " a href=(query_url("/audit", &[("delegation", &approval.id)])) { "The audit log has all of them." } }
     }
 }
 
-fn recorded(row: &LakeRow) -> writ_sql::RecordedQuery<'_> {
+fn to_recorded_query(row: &LakeRow) -> writ_sql::RecordedQuery<'_> {
     let [session, text, command_tag, sqlstate] =
         ["session_id", "statement_text", "command_tag", "sqlstate"].map(|it| row.text(it));
     writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
 }
 
-fn result(row: &LakeRow, remark: Option<&str>) -> Markup {
+fn render_result(row: &LakeRow, remark: Option<&str>) -> Markup {
     match (remark, row.text("sqlstate"), row.text("command_tag")) {
         (Some(remark), ..) => badge(Tone::Warning, remark),
         (None, "", "") => html! { "No result" },

@@ -44,12 +44,12 @@ struct LineageGraph {
 }
 
 impl LineageGraph {
-    fn of(impact: &Impact) -> Self {
+    fn from_impact(impact: &Impact) -> Self {
         let mut graph = Self::default();
         for flow in impact.flows.iter().take(NODES_MAX / 3) {
             let how = if flow.masked { "masked" } else { "unmasked" };
-            graph.add(&flow.column, format!("{}, {how}", flow.tag), "sensitive", None);
-            graph.add(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
+            graph.add_node(&flow.column, format!("{}, {how}", flow.tag), "sensitive", None);
+            graph.add_node(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
         }
         // A table can be listed before the one that leads to it.
         for _ in 0..COLUMNS_MAX {
@@ -62,53 +62,58 @@ impl LineageGraph {
                 let caption = impact
                     .measured()
                     .map_or_else(|| cause.to_owned(), |it| it.of(&write.table).describe());
-                graph.add(&write.table, caption, class, write.via.as_deref());
+                graph.add_node(&write.table, caption, class, write.via.as_deref());
             }
             for view in &impact.views {
-                graph.add(&view.view, "view".to_owned(), "view", Some(&view.reads));
+                graph.add_node(&view.view, "view".to_owned(), "view", Some(&view.reads));
             }
         }
         graph
     }
 
-    fn find(&self, name: &str) -> Option<usize> {
+    fn find_node(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == name)
     }
 
     /// Adds a node to the right of `from`, unless it exists, and an arrow to it.
-    fn add(&mut self, name: &str, caption: String, class: &'static str, from: Option<&str>) {
-        let Some(from) = from.map_or(Some(None), |from| self.find(from).map(Some)) else { return };
+    fn add_node(&mut self, name: &str, caption: String, class: &'static str, from: Option<&str>) {
+        let Some(from) = from.map_or(Some(None), |from| self.find_node(from).map(Some)) else {
+            return;
+        };
         let column = from.map_or(0, |from| self.nodes[from].column + 1);
-        if self.find(name).is_none() && self.nodes.len() < NODES_MAX && column < COLUMNS_MAX {
+        if self.find_node(name).is_none() && self.nodes.len() < NODES_MAX && column < COLUMNS_MAX {
             self.nodes.push(GraphNode { name: name.to_owned(), caption, class, column });
         }
         let arrow = from
-            .zip(self.find(name))
+            .zip(self.find_node(name))
             .filter(|(from, to)| self.nodes[*from].column < self.nodes[*to].column);
         self.arrows.extend(arrow.filter(|arrow| !self.arrows.contains(arrow)));
     }
 
     /// Returns the top left corner of a node. Each column is centered.
-    fn corner(&self, index: usize) -> (usize, usize) {
+    fn node_position(&self, index: usize) -> (usize, usize) {
         let column = self.nodes[index].column;
         let row = self.nodes[..index].iter().filter(|node| node.column == column).count();
-        (1 + column * STEP.0, 1 + row * STEP.1 + (self.rows() - self.rows_in(column)) * STEP.1 / 2)
+        (
+            1 + column * STEP.0,
+            1 + row * STEP.1 + (self.max_rows() - self.rows_in_column(column)) * STEP.1 / 2,
+        )
     }
 
-    fn rows_in(&self, column: usize) -> usize {
+    fn rows_in_column(&self, column: usize) -> usize {
         self.nodes.iter().filter(|node| node.column == column).count()
     }
 
-    fn rows(&self) -> usize {
-        (0..COLUMNS_MAX).map(|column| self.rows_in(column)).max().unwrap_or(0)
+    fn max_rows(&self) -> usize {
+        (0..COLUMNS_MAX).map(|column| self.rows_in_column(column)).max().unwrap_or(0)
     }
 
     fn render(&self) -> Markup {
         let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
         let (width, height) =
-            (last * STEP.0 + NODE.0 + 2, self.rows().saturating_sub(1) * STEP.1 + NODE.1 + 2);
+            (last * STEP.0 + NODE.0 + 2, self.max_rows().saturating_sub(1) * STEP.1 + NODE.1 + 2);
         let arrow = |(from, to): &(usize, usize)| {
-            let ((x1, y1), (x2, y2)) = (self.corner(*from), self.corner(*to));
+            let ((x1, y1), (x2, y2)) = (self.node_position(*from), self.node_position(*to));
             let (x1, y1, x2, y2) = (x1 + NODE.0, y1 + NODE.1 / 2, x2 - 2, y2 + NODE.1 / 2);
             let middle = x1.midpoint(x2);
             format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
@@ -118,11 +123,11 @@ impl LineageGraph {
                 svg aria-hidden="true" width=(width) viewBox={ "0 0 " (width) " " (height) } {
                     @for it in &self.arrows { path d=(arrow(it)) {} }
                     @for (index, node) in self.nodes.iter().enumerate() {
-                        @let (x, y) = self.corner(index);
+                        @let (x, y) = self.node_position(index);
                         g class=(node.class) {
                             rect x=(x) y=(y) width=(NODE.0) height=(NODE.1) rx="8" {}
-                            text.name x=(x + 10) y=(y + 19) { (clipped(&display_name(&node.name), 19)) }
-                            text x=(x + 10) y=(y + 36) { (clipped(&node.caption, 25)) }
+                            text.name x=(x + 10) y=(y + 19) { (truncate_text(&display_name(&node.name), 19)) }
+                            text x=(x + 10) y=(y + 36) { (truncate_text(&node.caption, 25)) }
                         }
                     }
                 }
@@ -131,20 +136,20 @@ impl LineageGraph {
     }
 }
 
-fn clipped(text: &str, chars_max: usize) -> String {
+fn truncate_text(text: &str, chars_max: usize) -> String {
     let kept = text.chars().take(chars_max - usize::from(text.chars().count() > chars_max));
     kept.chain((text.chars().count() > chars_max).then_some('…')).collect()
 }
 
-/// Renders a template's terms and the impact report. `users` is the result of [`recent_users`].
-pub(super) fn report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> Markup {
+/// Renders a template's terms and the impact report. `users` is the result of [`render_recent_users`].
+pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> Markup {
     html! {
         @if let Some(template) = &request.template {
             h3 { "Template " code { (Excerpt(&template.name, 60)) } }
             dl.facts { @for (title, text) in request.template_facts() { (text_fact(title, &text)) } }
         }
         @if let Some(impact) = request.impact().filter(|impact| !impact.sections().is_empty()) {
-            @let graph = LineageGraph::of(&impact);
+            @let graph = LineageGraph::from_impact(&impact);
             h3 { "Impact" }
             @if !graph.arrows.is_empty() { (graph.render()) }
             dl.facts {
@@ -161,7 +166,10 @@ pub(super) fn report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> M
 }
 
 /// Renders the principals that used the written tables. Returns `None` until the lake has answered.
-pub(super) async fn recent_users(user: &SignedInUser, approval: &v1::Approval) -> Option<Markup> {
+pub(super) async fn render_recent_users(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+) -> Option<Markup> {
     let Some(query) = approval.request.as_ref().and_then(v1::ApprovalRequest::recent_users_query)
     else {
         return Some(html! {});
@@ -188,14 +196,14 @@ pub(super) async fn recent_users(user: &SignedInUser, approval: &v1::Approval) -
 }
 
 async fn list_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
-    let mut lake = user.lake().await?;
-    let rows = lake.rows(query).await?;
+    let mut lake = user.lake_session().await?;
+    let rows = lake.query_rows(query).await?;
     Ok(html! {
         @if rows.is_empty() { div { "Nobody" } }
         @for row in &rows {
             div {
                 (PrincipalName(row.text("actor_user")))
-                span.muted { " · " (counted(row.number("statements"), "statement")) " · last " (time::optional(row.time("last_used"))) }
+                span.muted { " · " (counted(row.number("statements"), "statement")) " · last " (time::render_optional(row.time("last_used"))) }
             }
         }
         @if let Some(scope) = lake.scope() { small { "Counting only records " (Untrusted(scope)) "." } }

@@ -14,7 +14,7 @@ use writ_proto::v1;
 use crate::error::PageResult;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Untrusted};
-use crate::view::{self, Page, link, live, time};
+use crate::view::{self, Page, live_region, query_url, time};
 
 /// The number of ended requests that the lists draw from, and the most rows in a history.
 const ENDED_MAX: u32 = 200;
@@ -38,12 +38,12 @@ pub(crate) struct InboxQuery {
 }
 
 /// Returns true if the signed-in user can vote on the request now.
-pub(crate) fn waits_for_user(approval: &v1::Approval) -> bool {
+pub(crate) fn can_vote_now(approval: &v1::Approval) -> bool {
     approval.status() == v1::ApprovalStatus::Pending && approval.cannot_vote_reason.is_empty()
 }
 
 /// Returns true if the user, or an agent that acts for the user, made the request.
-pub(super) fn is_own(approval: &v1::Approval, user: &SignedInUser) -> bool {
+pub(super) fn is_own_request(approval: &v1::Approval, user: &SignedInUser) -> bool {
     let id = &user.principal.id;
     approval.request.as_ref().is_some_and(|it| it.principal == *id || it.on_behalf_of.contains(id))
 }
@@ -58,13 +58,13 @@ impl InboxView {
     const ALL: [Self; 4] = [Self::Waiting, Self::Others, Self::Mine, Self::Decided];
 
     /// Returns the list that a request is most naturally found in.
-    pub(super) fn of(approval: &v1::Approval, user: &SignedInUser) -> Self {
+    pub(super) fn for_approval(approval: &v1::Approval, user: &SignedInUser) -> Self {
         let order = [Self::Waiting, Self::Mine, Self::Others];
         order.into_iter().find(|view| view.contains(approval, user)).unwrap_or(Self::Decided)
     }
 
     /// Returns the list's name in URLs, and its label.
-    pub(super) fn names(self) -> (&'static str, &'static str) {
+    pub(super) fn slug_and_label(self) -> (&'static str, &'static str) {
         match self {
             Self::Waiting => ("waiting", "Waiting for you"),
             Self::Others => ("others", "Waiting for others"),
@@ -76,28 +76,30 @@ impl InboxView {
     fn contains(self, approval: &v1::Approval, user: &SignedInUser) -> bool {
         let is_pending = approval.status() == v1::ApprovalStatus::Pending;
         match self {
-            Self::Waiting => waits_for_user(approval),
-            Self::Others => is_pending && !waits_for_user(approval) && !is_own(approval, user),
-            Self::Mine => is_own(approval, user),
+            Self::Waiting => can_vote_now(approval),
+            Self::Others => {
+                is_pending && !can_vote_now(approval) && !is_own_request(approval, user)
+            }
+            Self::Mine => is_own_request(approval, user),
             Self::Decided => !is_pending,
         }
     }
 
-    fn empty(self) -> Markup {
+    fn render_empty_state(self) -> Markup {
         match self {
-            Self::Waiting => view::empty(
+            Self::Waiting => view::empty_state(
                 "Nothing is waiting for you",
                 "When a policy holds a statement that you may approve, it appears here at once. By default, a `DELETE` without `WHERE` in production waits for a DBA.",
             ),
-            Self::Others => view::empty(
+            Self::Others => view::empty_state(
                 "Nothing is waiting for others",
                 "Requests that you can see but not decide appear here.",
             ),
-            Self::Mine => view::empty(
+            Self::Mine => view::empty_state(
                 "You have no recent requests",
                 "When a policy holds one of your statements, you can follow it here.",
             ),
-            Self::Decided => view::empty(
+            Self::Decided => view::empty_state(
                 "Nothing was decided recently",
                 "The audit log has all earlier requests.",
             ),
@@ -105,30 +107,30 @@ impl InboxView {
     }
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_inbox(
     Extension(user): CurrentUser,
     Query(query): Query<InboxQuery>,
 ) -> PageResult {
-    let approvals = approvals(&user).await?;
+    let approvals = load_approvals(&user).await?;
     // A requester who approves nothing would otherwise always start at an empty list.
     let has = |view: InboxView| approvals.iter().any(|it| view.contains(it, &user));
     let only_asks = has(InboxView::Mine)
         && !has(InboxView::Waiting)
-        && approvals.iter().all(|it| is_own(it, &user));
+        && approvals.iter().all(|it| is_own_request(it, &user));
     match query.view {
-        None if only_asks => Ok(page(&user, &approvals, InboxView::Mine, None)),
-        view => Ok(page(&user, &approvals, view.unwrap_or(InboxView::Waiting), None)),
+        None if only_asks => Ok(render_page(&user, &approvals, InboxView::Mine, None)),
+        view => Ok(render_page(&user, &approvals, view.unwrap_or(InboxView::Waiting), None)),
     }
 }
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
-pub(super) async fn approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
+pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
     let request = v1::ListApprovalsRequest { all: false, recent: ENDED_MAX };
     Ok(user.client().list_approvals(request).await?.into_inner().approvals)
 }
 
 /// Renders one list and, if given, the id and the details of the open request beside it.
-pub(super) fn page(
+pub(super) fn render_page(
     user: &SignedInUser,
     approvals: &[v1::Approval],
     view: InboxView,
@@ -136,13 +138,13 @@ pub(super) fn page(
 ) -> Page {
     let members = |view: InboxView| approvals.iter().filter(move |it| view.contains(it, user));
     let tabs = InboxView::ALL.map(|tab| {
-        let (name, label) = tab.names();
+        let (name, label) = tab.slug_and_label();
         let label =
             match members(tab).filter(|it| it.status() == v1::ApprovalStatus::Pending).count() {
                 0 => label.to_owned(),
                 count => format!("{label} ({count})"),
             };
-        (label, link("/inbox", &[("view", name)]), tab == view)
+        (label, query_url("/inbox", &[("view", name)]), tab == view)
     });
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
@@ -153,14 +155,14 @@ pub(super) fn page(
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
         (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
-        (live("inbox-tabs", &view::tabs("Lists", &tabs)))
+        (live_region("inbox-tabs", &view::tabs("Lists", &tabs)))
         .inbox.split[open.is_some()] {
-            section.card.list aria-label=(view.names().1) {
+            section.card.list aria-label=(view.slug_and_label().1) {
                 ul #requests.requests data-queue[is_queue] {
-                    @for approval in rows.iter().take(shown) { (row(approval, view, open_id, user.now())) }
+                    @for approval in rows.iter().take(shown) { (approval_row(approval, view, open_id, user.now())) }
                 }
-                (live("inbox-empty", &html! {
-                    @if rows.is_empty() { (view.empty()) }
+                (live_region("inbox-empty", &html! {
+                    @if rows.is_empty() { (view.render_empty_state()) }
                     @if rows.len() > shown { p.hint.padded { "This list shows " (shown) " of " (rows.len()) " requests." } }
                 }))
             }
@@ -168,7 +170,7 @@ pub(super) fn page(
         }
     };
     let path = open_id.map_or_else(|| "/inbox".to_owned(), |id| format!("/approvals/{id}"));
-    let url = Some(link(&path, &[("view", view.names().0)]));
+    let url = Some(query_url(&path, &[("view", view.slug_and_label().0)]));
     Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
 }
 
@@ -181,9 +183,10 @@ fn without_leading_comment(sql: &str) -> &str {
         .map_or(sql, |(_, rest)| rest)
 }
 
-fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -> Markup {
+fn approval_row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -> Markup {
     let request = approval.request.clone().unwrap_or_default();
-    let url = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
+    let url =
+        query_url(&format!("/approvals/{}", approval.id), &[("view", view.slug_and_label().0)]);
     let content = html! {
         a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
             span.summary { (Untrusted(&approval.summary)) }
@@ -198,16 +201,16 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
                     } @else { (status_badge(approval)) }
                 }
                 @if request.has_statement() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
-                (time::moment(approval.requested_at_micros))
+                (time::render_time(approval.requested_at_micros))
             }
         }
     };
-    html! { li id=(approval.id) data-version=(view::version(&content)) { (content) } }
+    html! { li id=(approval.id) data-version=(view::markup_digest(&content)) { (content) } }
 }
 
 /// Streams an event whenever a request that the user may see changes. The events carry no data: the
 /// script loads the page again, with all of its checks.
-pub(crate) async fn changes(
+pub(crate) async fn stream_changes(
     Extension(user): CurrentUser,
 ) -> PageResult<impl axum::response::IntoResponse> {
     let changes = user.client().watch_approvals(v1::Empty {}).await?.into_inner().ready_chunks(256);

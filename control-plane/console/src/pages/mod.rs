@@ -22,7 +22,7 @@ use crate::login::redirect;
 use crate::user::CurrentUser;
 
 /// Sends the user to their start page. An auditor decides nothing, and so starts at the dashboard.
-pub(crate) async fn home(Extension(user): CurrentUser) -> Response {
+pub(crate) async fn redirect_home(Extension(user): CurrentUser) -> Response {
     let only_audits = user.principal.groups == ["auditors"];
     redirect(&user.console, if only_audits { "/dashboard" } else { "/inbox" })
 }

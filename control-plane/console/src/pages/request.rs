@@ -11,14 +11,14 @@ use serde::Deserialize;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use super::inbox::{self, InboxQuery, InboxView, is_own, waits_for_user};
+use super::inbox::{self, InboxQuery, InboxView, can_vote_now, is_own_request};
 use super::{deployment, impact};
 use crate::error::{PageError, PageResult};
-use crate::lake::{LakeRow, literal, timestamp};
+use crate::lake::{LakeRow, sql_literal, sql_timestamp};
 use crate::login;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_block};
-use crate::view::{Page, Tone, badge, counted, fact, link, live, text_fact, time};
+use crate::view::{Page, Tone, badge, counted, fact, live_region, query_url, text_fact, time};
 
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const OUTCOME_WAIT: Duration = Duration::from_millis(700);
@@ -47,7 +47,7 @@ pub(crate) struct VoteForm {
     sessions: u32,
 }
 
-async fn load(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
+async fn load_approval(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
     let reply = user.client().show_approval(v1::ShowApprovalRequest { id: id.to_owned() }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
         tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(
@@ -57,21 +57,21 @@ async fn load(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
     })
 }
 
-pub(crate) async fn show(
+pub(crate) async fn show_request(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
     Query(query): Query<InboxQuery>,
 ) -> PageResult {
-    page(&user, &id, query.view, None).await
+    render_page(&user, &id, query.view, None).await
 }
 
-pub(crate) async fn vote(
+pub(crate) async fn submit_vote(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
     Query(query): Query<InboxQuery>,
     Form(form): Form<VoteForm>,
 ) -> PageResult<Response> {
-    let approval = load(&user, &id).await?;
+    let approval = load_approval(&user, &id).await?;
     let (approve, reason) = (!matches!(form.vote, VoteChoice::Deny), form.reason.trim().to_owned());
     let (id, lacks_reason) = (approval.id.clone(), reason.is_empty());
     let command = match form.vote {
@@ -84,14 +84,14 @@ pub(crate) async fn vote(
         }),
     };
     let needs_login =
-        waits_for_user(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
+        can_vote_now(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
     let cast = if approve && needs_login {
         login::start_step_up(&user, (id.clone(), command)).await
     } else if !approve && lacks_reason {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
     } else {
-        let view = query.view.unwrap_or(InboxView::Waiting).names().0;
-        let next = link(&format!("/approvals/{}", approval.id), &[("view", view)]);
+        let view = query.view.unwrap_or(InboxView::Waiting).slug_and_label().0;
+        let next = query_url(&format!("/approvals/{}", approval.id), &[("view", view)]);
         let reply = user.submit(command).await;
         reply.map(|_| login::redirect(&user.console, &next))
     };
@@ -99,23 +99,23 @@ pub(crate) async fn vote(
         Ok(response) => Ok(response),
         // The vote may have been counted, so the page must not say otherwise.
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
-        Err(error) => Ok(page(&user, &id, query.view, Some(error)).await?.into_response()),
+        Err(error) => Ok(render_page(&user, &id, query.view, Some(error)).await?.into_response()),
     }
 }
 
 /// `refusal` is the reason why the user's vote was just refused.
-async fn page(
+async fn render_page(
     user: &SignedInUser,
     id: &str,
     view: Option<InboxView>,
     refusal: Option<PageError>,
 ) -> PageResult {
-    let approval = load(user, id).await?;
+    let approval = load_approval(user, id).await?;
     let request = approval.request.clone().unwrap_or_default();
-    let view = view.unwrap_or_else(|| InboxView::of(&approval, user));
+    let view = view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
     let run = approval.run();
     let runs = if approval.sessions_executed > 0 || run.is_some() {
-        runs(user, &approval).await
+        load_executed_statements(user, &approval).await
     } else {
         Some(Ok(Vec::new()))
     };
@@ -123,46 +123,51 @@ async fn page(
     let decided_at =
         approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
     let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
-    let users = impact::recent_users(user, &approval).await;
+    let users = impact::render_recent_users(user, &approval).await;
     let is_active =
         run.is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
     let refresh =
         (is_active || runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
-    let form = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
+    let form =
+        query_url(&format!("/approvals/{}", approval.id), &[("view", view.slug_and_label().0)]);
     let details = html! {
         article.card.request aria-labelledby="summary" {
             @if let Some(error) = &refusal {
                 p.notice.bad role="alert" { strong { "Your vote was not counted. " } (Message(&error.message)) }
             }
-            (live("request-head", &html! {
+            (live_region("request-head", &html! {
                 .request-head {
                     h2 #summary { (Untrusted(&approval.summary)) }
                     (inbox::status_badge(&approval))
                 }
-                (facts(&approval, &request, user.now()))
+                (render_facts(&approval, &request, user.now()))
             }))
             @if request.has_statement() {
                 h3 { "Statement" }
                 (sql_block(&request.statement_text))
             }
-            @if let Some(deployment) = request.deployment() { (deployment::request(&deployment)) }
-            @if let Some(change) = &request.config { (config_change(&approval.id, change)) }
+            @if let Some(deployment) = request.deployment() { (deployment::render_request(&deployment)) }
+            @if let Some(change) = &request.config { (render_config_change(&approval.id, change)) }
             @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
-            (live("impact", &impact::report(&request, users.as_ref())))
+            (live_region("impact", &impact::render_report(&request, users.as_ref())))
             // A live update must not change what the button approves, so the form has one version.
-            @if waits_for_user(&approval) {
+            @if can_vote_now(&approval) {
                 div.live #decision data-version="form" { (vote_form(user, &approval, &request, &form)) }
             } @else if !approval.run_json.is_empty() {
-                (live("decision", &html! { (outcome(user, &approval, Some(Ok(Vec::new())))) (deployment::run(user, &approval, runs)) }))
+                (live_region("decision", &html! { (render_outcome(user, &approval, Some(Ok(Vec::new())))) (deployment::render_run(user, &approval, runs)) }))
             } @else {
-                (live("decision", &outcome(user, &approval, runs)))
+                (live_region("decision", &render_outcome(user, &approval, runs)))
             }
         }
     };
-    let page =
-        inbox::page(user, &inbox::approvals(user).await?, view, Some((&approval.id, &details)));
+    let page = inbox::render_page(
+        user,
+        &inbox::load_approvals(user).await?,
+        view,
+        Some((&approval.id, &details)),
+    );
     let status = refusal.map_or(StatusCode::OK, |error| error.status);
-    Ok(Page { status, title: "Approval request".to_owned(), ..page }.refresh(refresh))
+    Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh))
 }
 
 /// Returns the text of the comment at the start of a statement.
@@ -173,7 +178,7 @@ fn leading_comment(sql: &str) -> Option<&str> {
     comment.map(str::trim).filter(|text| !text.is_empty())
 }
 
-fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
+fn render_facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
     let is_pending = approval.status() == ApprovalStatus::Pending && !approval.awaits_review();
     let client = [&request.application_name, &request.client_address]
         .into_iter()
@@ -184,9 +189,9 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                 (text_fact(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
             }
             (text_fact("Requester's credentials", &approval.credential_holders.join("; ")))
-            @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::moment(approval.access_ends_at_micros))) }
+            @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::render_time(approval.access_ends_at_micros))) }
             @if request.access.as_ref().is_some_and(|it| it.emergency) {
-                (fact("Activity", &html! { a href=(crate::view::link("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
+                (fact("Activity", &html! { a href=(crate::view::query_url("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
             }
             @if request.on_behalf_of.is_empty() && !request.delegation.is_empty() {
                 (fact("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
@@ -194,14 +199,14 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             @if let Some(comment) = leading_comment(&writ_model::approval::settings_last(&request.statement_text)) {
                 (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
-            @if request.has_statement() { (fact("Sensitive columns", &sensitive_columns(request))) }
+            @if request.has_statement() { (fact("Sensitive columns", &render_sensitive_columns(request))) }
             (fact("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
             (fact(if is_pending { "Time left" } else { "Requested" }, &html! {
-                @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::moment(approval.requested_at_micros)) } }
-                @else { (time::moment(approval.requested_at_micros)) }
+                @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::render_time(approval.requested_at_micros)) } }
+                @else { (time::render_time(approval.requested_at_micros)) }
             }))
             (fact("Requester", &html! {
-                (text::actor(&request.principal, &request.on_behalf_of.join(",")))
+                (text::render_actor(&request.principal, &request.on_behalf_of.join(",")))
                 span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
             }))
             @if request.has_statement() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
@@ -211,7 +216,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             @if !approval.confirmer.is_empty() {
                 (fact("Confirmation", &html! {
                     @if approval.confirmed_at_micros == 0 { "Needed from " (PrincipalName(&approval.confirmer)) }
-                    @else { (badge(Tone::Good, "Confirmed")) " " (PrincipalName(&approval.confirmer)) " " (time::moment(approval.confirmed_at_micros)) }
+                    @else { (badge(Tone::Good, "Confirmed")) " " (PrincipalName(&approval.confirmer)) " " (time::render_time(approval.confirmed_at_micros)) }
                 }))
             }
             (fact("Approvers", &html! {
@@ -223,7 +228,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                 @for vote in &approval.votes {
                     .vote {
                         (if vote.approve { badge(Tone::Good, "Approved") } else { badge(Tone::Bad, "Denied") })
-                        " " (PrincipalName(&vote.approver)) " " (time::moment(vote.at_micros))
+                        " " (PrincipalName(&vote.approver)) " " (time::render_time(vote.at_micros))
                         @if !vote.reason.is_empty() { " " q { (Untrusted(&vote.reason)) } }
                     }
                 }
@@ -232,7 +237,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
     }
 }
 
-fn config_change(id: &str, change: &v1::ConfigChange) -> Markup {
+fn render_config_change(id: &str, change: &v1::ConfigChange) -> Markup {
     let tone = |line: &str| match line.chars().next() {
         Some('+') => "good",
         Some('-') => "bad",
@@ -260,7 +265,7 @@ fn config_change(id: &str, change: &v1::ConfigChange) -> Markup {
     }
 }
 
-fn sensitive_columns(request: &v1::ApprovalRequest) -> Markup {
+fn render_sensitive_columns(request: &v1::ApprovalRequest) -> Markup {
     let sensitive: Vec<_> =
         request.columns.iter().filter(|column| !column.tag.is_empty()).collect();
     html! {
@@ -330,12 +335,15 @@ fn vote_form(
 }
 
 /// Returns the statements that ran under the approval, or `None` if the lake has not answered yet.
-async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult<Vec<LakeRow>>> {
+async fn load_executed_statements(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+) -> Option<PageResult<Vec<LakeRow>>> {
     let query = format!(
         "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
          WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
-        literal(&approval.id),
-        timestamp(approval.requested_at_micros - time::HOUR),
+        sql_literal(&approval.id),
+        sql_timestamp(approval.requested_at_micros - time::HOUR),
     );
     let query = if approval.run_json.is_empty() {
         query
@@ -344,7 +352,7 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
     };
     // The task outlives the wait, so that the next update finds an open connection.
     let user = user.clone();
-    let task = tokio::spawn(async move { user.lake().await?.rows(query).await });
+    let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
     let is_reported = approval.run().is_some_and(|run| run.report.is_some());
     tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { OUTCOME_WAIT }, task)
         .await
@@ -353,12 +361,15 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
 }
 
 /// Returns the color, the title and the explanation of a request's state.
-fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'static str, &'a str) {
+fn status_summary<'a>(
+    user: &SignedInUser,
+    approval: &'a v1::Approval,
+) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
     if let Some(verdict) = approval
         .config()
-        .and_then(|_| config_verdict(user, approval))
-        .or(deployment::verdict(user, approval))
+        .and_then(|_| config_status_summary(user, approval))
+        .or(deployment::status_summary(user, approval))
     {
         return verdict;
     }
@@ -368,11 +379,15 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
             "Waiting for review.",
             "Another person must review this emergency access.",
         ),
-        ApprovalStatus::Pending if approval.access().is_some() && is_own(approval, user) => (
-            Tone::Warning,
-            "Waiting for approval.",
-            "To withdraw the request, run `writ access revoke`.",
-        ),
+        ApprovalStatus::Pending
+            if approval.access().is_some() && is_own_request(approval, user) =>
+        {
+            (
+                Tone::Warning,
+                "Waiting for approval.",
+                "To withdraw the request, run `writ access revoke`.",
+            )
+        }
         ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
             (Tone::Good, "Approved.", "To end the access early, run `writ access revoke`.")
         }
@@ -385,12 +400,16 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
         ApprovalStatus::Pending if approval.awaits_confirmation() => {
             (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
         }
-        ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own(approval, user) => (
-            Tone::Warning,
-            "Your confirmation is recorded.",
-            "The statement runs once it is approved.",
-        ),
-        ApprovalStatus::Pending if is_own(approval, user) => (
+        ApprovalStatus::Pending
+            if !approval.confirmer.is_empty() && is_own_request(approval, user) =>
+        {
+            (
+                Tone::Warning,
+                "Your confirmation is recorded.",
+                "The statement runs once it is approved.",
+            )
+        }
+        ApprovalStatus::Pending if is_own_request(approval, user) => (
             Tone::Warning,
             "Waiting for approval.",
             "You cannot approve your own request. To withdraw it, cancel the statement in your client.",
@@ -416,13 +435,13 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
     }
 }
 
-/// Like [`verdict`], for the states in which a configuration change differs from a statement.
-fn config_verdict(
+/// Like [`status_summary`], for the states in which a configuration change differs from a statement.
+fn config_status_summary(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<(Tone, &'static str, &'static str)> {
     Some(match approval.status() {
-        ApprovalStatus::Pending if is_own(approval, user) => (
+        ApprovalStatus::Pending if is_own_request(approval, user) => (
             Tone::Warning,
             "Waiting for approval.",
             "To withdraw the request, run `writ approvals revoke`.",
@@ -436,19 +455,19 @@ fn config_verdict(
     })
 }
 
-fn outcome(
+fn render_outcome(
     user: &SignedInUser,
     approval: &v1::Approval,
     runs: Option<PageResult<Vec<LakeRow>>>,
 ) -> Markup {
-    let (tone, title, detail) = verdict(user, approval);
+    let (tone, title, detail) = status_summary(user, approval);
     html! {
-        div class={ "notice outcome " (tone.class()) } {
+        div class={ "notice outcome " (tone.css_class()) } {
             p { strong { (title) } " " (Message(detail)) }
             @match runs {
                 Some(Ok(runs)) if runs.is_empty() && approval.sessions_executed > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
                 Some(Ok(runs)) => @for run in &runs {
-                    p { (super::statement::result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
+                    p { (super::statement::render_result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
                 },
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },

@@ -9,7 +9,7 @@ use writ_model::text::grouped;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::error::PageResult;
-use crate::lake::{LakeRow, timestamp};
+use crate::lake::{LakeRow, sql_timestamp};
 use crate::user::CurrentUser;
 use crate::view::text::{Untrusted, sql_block};
 use crate::view::{self, Page, Tone, badge, counted, time};
@@ -59,9 +59,10 @@ impl RuleUsage {
     }
 }
 
-pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
+pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let mut rules = user.client().list_rules(v1::Empty {}).await?.into_inner().rules;
-    let (since, mut lake) = (timestamp(user.now() - PERIOD_DAYS * time::DAY), user.lake().await?);
+    let (since, mut lake) =
+        (sql_timestamp(user.now() - PERIOD_DAYS * time::DAY), user.lake_session().await?);
     let hits = format!(
         "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
     );
@@ -69,7 +70,7 @@ pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
         "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
          WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
     );
-    let (hits, requests) = (lake.rows(hits).await?, lake.rows(requests).await?);
+    let (hits, requests) = (lake.query_rows(hits).await?, lake.query_rows(requests).await?);
     let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
     for row in &hits {
         row.text("rules")
@@ -102,7 +103,7 @@ pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
     let content = html! {
         (view::heading("Rules", &format!("How often each rule decided in the last {PERIOD_DAYS} days, and how approvers answered.")))
         (view::scope_notice(lake.scope()))
-        @for (runs, template) in suggestions(&approvals) {
+        @for (runs, template) in suggest_templates(&approvals) {
             section.card.suggestion {
                 h2 { "This statement was approved " (counted(runs as u64, "time")) " and never denied" }
                 p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
@@ -126,7 +127,7 @@ fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
             td { @match rule.effect.as_str() { "hold" => "Holds", "forbid" => "Forbids", _ => "Permits" } }
             td.number { @if rule.is_recorded { (grouped(usage.hits)) } }
             td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (grouped(decided as u64)) } }
-            td.number { @if let Some(wait) = wait { (time::duration(wait)) } }
+            td.number { @if let Some(wait) = wait { (time::format_duration(wait)) } }
             td {
                 @if !rule.is_recorded { span.muted { "Not counted: audit records do not name it" } }
                 @else if usage.is_always_approved() && wait < Some(UNREAD_WITHIN) { (badge(Tone::Warning, "Always approved within seconds")) }
@@ -139,7 +140,7 @@ fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
 
 /// Returns template files for the statements that keep being approved and have no template, each with
 /// its number of runs.
-fn suggestions(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
+fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
     let (mut runs, mut excluded) =
         (BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new(), BTreeSet::new());
     for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {

@@ -13,12 +13,12 @@ use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
 use writ_model::text::grouped;
 
-use super::audit::{require_all_records, voters};
+use super::audit::{render_voters, require_all_records};
 use crate::error::{PageError, PageResult};
-use crate::lake::{LakeRow, LakeSession, literal, timestamp};
+use crate::lake::{LakeRow, LakeSession, sql_literal, sql_timestamp};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, Untrusted, sql_block};
-use crate::view::{self, Page, Tone, badge, counted, fact, live, text_fact, time};
+use crate::view::{self, Page, Tone, badge, counted, fact, live_region, text_fact, time};
 
 /// The longest that the page waits for a proof. The next update continues the work.
 const PROOF_WAIT: Duration = Duration::from_secs(15);
@@ -26,8 +26,8 @@ const PROOF_WAIT: Duration = Duration::from_secs(15);
 const COLUMNS_MAX: usize = 200;
 
 /// Renders the outcome of a forwarded statement as a sentence.
-pub(super) fn result(row: &LakeRow) -> Markup {
-    let duration = time::duration(i64::try_from(row.number("duration_us")).unwrap_or(0));
+pub(super) fn render_result(row: &LakeRow) -> Markup {
+    let duration = time::format_duration(i64::try_from(row.number("duration_us")).unwrap_or(0));
     html! {
         @match (row.time("ended_at"), row.text("sqlstate"), row.text("command_tag")) {
             (None, ..) => "No result is recorded yet.",
@@ -38,27 +38,31 @@ pub(super) fn result(row: &LakeRow) -> Markup {
     }
 }
 
-pub(crate) async fn show(Extension(user): CurrentUser, Path(index): Path<u64>) -> PageResult {
-    let mut lake = user.lake().await?;
-    let row = lake.row(format!("SELECT * FROM statements WHERE lake_index = {index}")).await?;
+pub(crate) async fn show_statement(
+    Extension(user): CurrentUser,
+    Path(index): Path<u64>,
+) -> PageResult {
+    let mut lake = user.lake_session().await?;
+    let row =
+        lake.query_row(format!("SELECT * FROM statements WHERE lake_index = {index}")).await?;
     let row = row.ok_or_else(|| {
         PageError::not_found("This statement does not exist, or you may not read its record.")
     })?;
     let query = format!(
         "SELECT schema_name, relation_name, column_name, operation, tag, masked FROM access \
          WHERE source = {} AND seq = {} AND time = {} ORDER BY tag IS NULL, 1, 2, 3, 4 LIMIT {}",
-        literal(row.text("source")),
+        sql_literal(row.text("source")),
         row.number("seq"),
-        timestamp(row.time("time").unwrap_or(0)),
+        sql_timestamp(row.time("time").unwrap_or(0)),
         COLUMNS_MAX + 1,
     );
-    let columns = lake.rows(query).await?;
+    let columns = lake.query_rows(query).await?;
     let approval = match row.text("approval_id") {
         "" => None,
         id => {
-            lake.row(format!(
+            lake.query_row(format!(
                 "SELECT status, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id = {}",
-                literal(id)
+                sql_literal(id)
             ))
             .await?
         }
@@ -67,41 +71,41 @@ pub(crate) async fn show(Extension(user): CurrentUser, Path(index): Path<u64>) -
     let content = html! {
         header.heading {
             p.muted { a href="/audit" { "Audit log" } " / Record " (grouped(index)) }
-            h1 { "Statement by " (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+            h1 { "Statement by " (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
         }
         .columns {
             section.card {
                 h2 { "Statement" }
                 @if row.text("statement_text").is_empty() { p.muted { "The SQL text is not shown to you, or was not recorded." } }
                 @else { (sql_block(row.text("statement_text"))) }
-                (facts(&row, approval.as_ref()))
+                (render_facts(&row, approval.as_ref()))
             }
             .stack {
-                section.card { h2 { "Inclusion proof" } (live("proof", &proof)) }
+                section.card { h2 { "Inclusion proof" } (live_region("proof", &proof)) }
                 @if !columns.is_empty() { section.card { h2 { "Data used" } (column_table(&columns)) } }
             }
         }
     };
-    Ok(Page::new("Statement", content).refresh((!is_final).then_some(2)))
+    Ok(Page::new("Statement", content).with_refresh((!is_final).then_some(2)))
 }
 
-fn facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+fn render_facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     html! {
         dl.facts {
             (fact("Decision", &html! { (super::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
             (fact("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
             (fact("Approval", &html! {
                 @if row.text("approval_id").is_empty() { "None" } @else {
-                    @if let Some(approval) = approval { (view::status_badge(approval.text("status"))) (voters(approval)) }
+                    @if let Some(approval) = approval { (view::status_badge(approval.text("status"))) (render_voters(approval)) }
                     a href={ "/approvals/" (row.text("approval_id")) } { (Untrusted(row.text("approval_id"))) }
                 }
             }))
-            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
+            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (render_result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
             @if !matches!(row.text("bind_values"), "" | "[]") { (fact("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
             @if !row.text("delegation_id").is_empty() {
-                (fact("Purpose", &html! { a href=(view::link("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
+                (fact("Purpose", &html! { a href=(view::query_url("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
             }
-            (fact("Time", &time::optional(row.time("time"))))
+            (fact("Time", &time::render_optional(row.time("time"))))
             (text_fact("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
             (text_fact("Database role", row.text("database_role")))
             (text_fact("Application", row.text("application_name")))
@@ -135,18 +139,23 @@ fn column_table(columns: &[LakeRow]) -> Markup {
     }
 }
 
-async fn prove(
+async fn load_record_proof(
     user: &SignedInUser,
     lake: &mut LakeSession,
     index: u64,
 ) -> PageResult<Option<RecordProof>> {
     let console = Arc::clone(&user.console);
-    lake.with(|reader| Box::pin(async move { reader.prove(index, &console.subtrees).await })).await
+    lake.with_reader(|reader| Box::pin(async move { reader.prove(index, &console.subtrees).await }))
+        .await
 }
 
 /// Checks that the proven record says what the page shows. The page reads the lake's derived tables,
 /// which no checkpoint covers.
-fn compare(proof: &RecordProof, row: &LakeRow, columns: &[LakeRow]) -> Result<(), LakeError> {
+fn check_proof_matches_row(
+    proof: &RecordProof,
+    row: &LakeRow,
+    columns: &[LakeRow],
+) -> Result<(), LakeError> {
     let differs = || LakeError("the lake's tables differ from the signed record".to_owned());
     let Ok(Record { at, body: RecordBody::Intent(intent), .. }) = Record::decode(&proof.record)
     else {
@@ -204,7 +213,7 @@ async fn proof_section(
             true,
         );
     }
-    let proof = match tokio::time::timeout(PROOF_WAIT, prove(user, lake, index)).await {
+    let proof = match tokio::time::timeout(PROOF_WAIT, load_record_proof(user, lake, index)).await {
         Ok(Ok(Some(proof))) => proof,
         Ok(Ok(None)) => {
             return (
@@ -212,7 +221,7 @@ async fn proof_section(
                 false,
             );
         }
-        Ok(Err(error)) => return (error.notice(), true),
+        Ok(Err(error)) => return (error.render_notice(), true),
         Err(_) => {
             return (
                 html! { p.notice.neutral { "Building the proof. The first proof after a restart reads the hashes of all earlier records." } },
@@ -222,13 +231,13 @@ async fn proof_section(
     };
     let checkpoint = &proof.checkpoint.content;
     let markup = html! {
-        @match proof.verify().and_then(|()| compare(&proof, row, columns)) {
+        @match proof.verify().and_then(|()| check_proof_matches_row(&proof, row, columns)) {
             Ok(()) => p.notice.good { strong { "Verified. " } "This record is in a checkpoint that the lake signed." },
             Err(error) => p.notice.bad role="alert" { strong { "Verification failed. " } (Message(&error.0)) " Run " code { "writ audit verify" } "." },
         }
         dl.facts {
             (text_fact("Checkpoint", &format!("Number {}, over {}", grouped(checkpoint.number), counted(checkpoint.tree_size, "record"))))
-            (fact("Signed", &time::moment(checkpoint.at.0)))
+            (fact("Signed", &time::render_time(checkpoint.at.0)))
             (fact("Merkle root", &html! { code { (checkpoint.root) } }))
             (fact("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))
         }
@@ -246,9 +255,9 @@ pub(crate) async fn download_proof(
     Extension(user): CurrentUser,
     Path(index): Path<u64>,
 ) -> PageResult<Response> {
-    let mut lake = user.lake().await?;
+    let mut lake = user.lake_session().await?;
     require_all_records(&lake)?;
-    let proof = prove(&user, &mut lake, index).await?;
+    let proof = load_record_proof(&user, &mut lake, index).await?;
     let proof =
         proof.ok_or_else(|| PageError::not_found("No checkpoint covers this record yet."))?;
     let document = json!({

@@ -9,7 +9,7 @@ use writ_proto::v1;
 use crate::error::PageResult;
 use crate::user::{CurrentUser, READERS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{self, Page, Tone, badge, counted, live, time};
+use crate::view::{self, Page, Tone, badge, counted, live_region, time};
 
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
@@ -36,29 +36,29 @@ const CHANGES: [(&str, &str, &str); 20] = [
     ("keys_rotated", "Keys rotated", ""),
 ];
 
-pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
+pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let fleet = user.client().list_edges(v1::Empty {}).await?.into_inner();
-    let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.notice());
+    let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
     let sections = html! {
-        section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (nodes(&fleet, v1::NodeKind::Edge)) }
-        section.card { h2 { "Lake" } (nodes(&fleet, v1::NodeKind::Lake)) }
-        @if user.is_in(READERS) {
-            section.card { h2 { "Control plane" } (or_notice(cluster(&user).await)) }
-            section.card { h2 { "Notification channels" } (or_notice(channels(&user).await)) }
-            section.card { h2 { "Recent configuration changes" } (or_notice(changes(&user).await)) }
+        section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (render_nodes(&fleet, v1::NodeKind::Edge)) }
+        section.card { h2 { "Lake" } (render_nodes(&fleet, v1::NodeKind::Lake)) }
+        @if user.is_in_any_group(READERS) {
+            section.card { h2 { "Control plane" } (or_notice(render_cluster(&user).await)) }
+            section.card { h2 { "Notification channels" } (or_notice(render_channels(&user).await)) }
+            section.card { h2 { "Recent configuration changes" } (or_notice(render_config_changes(&user).await)) }
         } @else {
             p.hint { "Auditors and administrators also see the control plane, the channels and recent changes." }
         }
     };
     let content = html! {
         (view::heading("System", "The health of Writ itself."))
-        (live("system", &sections))
+        (live_region("system", &sections))
     };
-    Ok(Page::new("System", content).refresh(Some(10)))
+    Ok(Page::new("System", content).with_refresh(Some(10)))
 }
 
 /// Returns the state of an edge or a lake, and its details.
-fn health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
+fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
     match node {
         it if !it.connected => (Tone::Bad, "Not connected", String::new()),
         it if !it.diverged.is_empty() => (Tone::Bad, "Records rejected", it.diverged.clone()),
@@ -78,17 +78,17 @@ fn health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
     }
 }
 
-fn nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
+fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
     let nodes: Vec<_> = fleet.edges.iter().filter(|node| node.kind() == kind).collect();
     let is_edge = kind == v1::NodeKind::Edge;
     let rows = html! {
         @for node in &nodes {
-            @let (tone, state, details) = health(node, fleet.epoch);
+            @let (tone, state, details) = node_health(node, fleet.epoch);
             tr {
                 th.name scope="row" { (Untrusted(&node.id)) small { (Untrusted(&node.environment)) } }
                 td.name { (badge(tone, state)) small { (Excerpt(&details, 200)) } }
-                td { (time::optional(Some(node.last_seen_micros))) }
-                td { (time::moment(node.certificate_expires_at_micros)) }
+                td { (time::render_optional(Some(node.last_seen_micros))) }
+                td { (time::render_time(node.certificate_expires_at_micros)) }
                 td { (Excerpt(&node.software_version, 40)) }
                 // The last report of a disconnected edge is not its current state.
                 @for count in [node.sessions, node.held_statements].into_iter().filter(|_| is_edge) {
@@ -100,13 +100,15 @@ fn nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
     let titles =
         ["Name", "State", "Last report", "Certificate expires", "Version", "#Sessions", "#Held"];
     match (nodes.is_empty(), is_edge) {
-        (true, _) => view::empty("None is enrolled", "Get a join token with `writ join-token`."),
+        (true, _) => {
+            view::empty_state("None is enrolled", "Get a join token with `writ join-token`.")
+        }
         (false, true) => view::table("Edges", &titles, &rows),
         (false, false) => view::table("Lakes", &titles[..5], &rows),
     }
 }
 
-async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
+async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
     let status = user.client().cluster_status(v1::Empty {}).await?.into_inner();
     let open_groups = status
         .rule_options
@@ -141,7 +143,7 @@ async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
     })
 }
 
-async fn channels(user: &SignedInUser) -> PageResult<Markup> {
+async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
     let channels = user.client().list_channels(v1::Empty {}).await?.into_inner().channels;
     let rows = html! {
         @for it in &channels {
@@ -156,7 +158,7 @@ async fn channels(user: &SignedInUser) -> PageResult<Markup> {
         }
     };
     Ok(match channels.is_empty() {
-        true => view::empty(
+        true => view::empty_state(
             "No channels yet",
             "To tell approvers by Slack, e-mail or webhook, run `writ channels add`.",
         ),
@@ -164,20 +166,20 @@ async fn channels(user: &SignedInUser) -> PageResult<Markup> {
     })
 }
 
-async fn changes(user: &SignedInUser) -> PageResult<Markup> {
+async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
     let kinds = CHANGES.map(|(kind, ..)| format!("'{kind}'")).join(", ");
     // A policy set can be large, and its files are not shown.
     let query = format!(
         "SELECT time, actor, kind, CASE WHEN kind <> 'policies_applied' THEN payload END AS payload \
          FROM control_events WHERE kind IN ({kinds}) ORDER BY time DESC, event_seq DESC LIMIT 15"
     );
-    let events = user.lake().await?.rows(query).await?;
+    let events = user.lake_session().await?.query_rows(query).await?;
     let rows = html! {
         @for event in &events {
             @let (_, label, pointer) = CHANGES.into_iter().find(|(kind, ..)| *kind == event.text("kind")).unwrap_or_default();
             @let payload: Value = serde_json::from_str(event.text("payload")).unwrap_or_default();
             tr {
-                td { (time::optional(event.time("time"))) }
+                td { (time::render_optional(event.time("time"))) }
                 td.name { (PrincipalName(event.text("actor"))) }
                 td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } }
             }

@@ -33,9 +33,9 @@ impl ChartColumn {
             // A single denial among thousands of statements must stay visible.
             let height = (value * HEIGHT / maximum).max(8);
             top = top.saturating_sub(height);
-            html! { rect class=(tone.class()) x=(index * COLUMN_WIDTH + 1) y=(top) width=(COLUMN_WIDTH - 2) height=(height) {} }
+            html! { rect class=(tone.css_class()) x=(index * COLUMN_WIDTH + 1) y=(top) width=(COLUMN_WIDTH - 2) height=(height) {} }
         });
-        html! { g { title { (time::iso(self.start).replace('T', " ")) " UTC: " (parts.join(", ")) } @for it in rectangles { (it) } } }
+        html! { g { title { (time::format_iso(self.start).replace('T', " ")) " UTC: " (parts.join(", ")) } @for it in rectangles { (it) } } }
     }
 }
 
@@ -50,7 +50,7 @@ fn axis_maximum(value: u64) -> u64 {
 }
 
 /// Draws a stacked column chart over time. `description` is for screen readers.
-pub(crate) fn stacked_columns(description: &str, columns: &[ChartColumn]) -> Markup {
+pub(crate) fn draw_stacked_columns(description: &str, columns: &[ChartColumn]) -> Markup {
     let maximum = axis_maximum(columns.iter().map(ChartColumn::total).max().unwrap_or(0));
     let width = columns.len() * COLUMN_WIDTH;
     html! {
@@ -60,18 +60,18 @@ pub(crate) fn stacked_columns(description: &str, columns: &[ChartColumn]) -> Mar
                 @for y in [0, HEIGHT / 2, HEIGHT] { line x1="0" x2=(width) y1=(y) y2=(y) {} }
                 @for (index, column) in columns.iter().enumerate().filter(|(_, it)| it.total() > 0) { (column.draw(index, maximum)) }
             }
-            .span { @for column in columns.first().into_iter().chain(columns.last()) { (time::moment(column.start)) } }
+            .span { @for column in columns.first().into_iter().chain(columns.last()) { (time::render_time(column.start)) } }
         }
     }
 }
 
 /// Draws one horizontal bar. Its segments are shares of `total`, and the page gives their numbers.
-pub(crate) fn bar(segments: &[(Tone, u64)], total: u64) -> Markup {
+pub(crate) fn draw_bar(segments: &[(Tone, u64)], total: u64) -> Markup {
     let mut left = 0;
     let rectangles = segments.iter().filter(|(_, value)| *value > 0).map(|(tone, value)| {
         let width = (value * 1_000 / total.max(1)).max(10);
         left += width;
-        html! { rect class=(tone.class()) x=(left.min(1_000).saturating_sub(width)) width=(width) height="1" {} }
+        html! { rect class=(tone.css_class()) x=(left.min(1_000).saturating_sub(width)) width=(width) height="1" {} }
     });
     html! { svg.bar aria-hidden="true" viewBox="0 0 1000 1" preserveAspectRatio="none" { @for it in rectangles { (it) } } }
 }

@@ -25,7 +25,7 @@ pub(crate) struct Page {
     pub(crate) status: StatusCode,
     /// True if the content is an error in place of the requested page.
     pub(crate) is_error: bool,
-    /// The interval at which the script updates the page's [`live`] regions.
+    /// The interval at which the script updates the page's [`live_region`] regions.
     pub(crate) refresh_seconds: Option<u32>,
     /// The address that updates are loaded from, if the browser's address could give another page.
     pub(crate) url: Option<String>,
@@ -47,7 +47,7 @@ impl Page {
         }
     }
 
-    pub(crate) fn refresh(self, refresh_seconds: Option<u32>) -> Self {
+    pub(crate) fn with_refresh(self, refresh_seconds: Option<u32>) -> Self {
         Self { refresh_seconds, ..self }
     }
 }
@@ -69,7 +69,7 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
-    pub(crate) fn class(self) -> &'static str {
+    pub(crate) fn css_class(self) -> &'static str {
         match self {
             Self::Good => "good",
             Self::Info => "info",
@@ -89,7 +89,7 @@ pub(crate) const DECISIONS: [(&str, &str, Tone); 4] = [
 ];
 
 pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
-    html! { span class={ "badge " (tone.class()) } { (Untrusted(label)) } }
+    html! { span class={ "badge " (tone.css_class()) } { (Untrusted(label)) } }
 }
 
 pub(crate) fn decision_badge(decision: &str) -> Markup {
@@ -115,20 +115,20 @@ pub(crate) fn status_badge(status: &str) -> Markup {
 }
 
 /// Returns a path with a query string. Empty parameters are omitted.
-pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+pub(crate) fn query_url(path: &str, parameters: &[(&str, &str)]) -> String {
     let present = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(present).finish();
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
 /// Returns a short digest of markup. The script replaces an element only if its version has changed.
-pub(crate) fn version(content: &Markup) -> String {
+pub(crate) fn markup_digest(content: &Markup) -> String {
     hex::encode(&Sha256::digest(&content.0)[..8])
 }
 
 /// Renders a region that the script keeps up to date.
-pub(crate) fn live(id: &str, content: &Markup) -> Markup {
-    html! { div.live id=(id) data-version=(version(content)) { (content) } }
+pub(crate) fn live_region(id: &str, content: &Markup) -> Markup {
+    html! { div.live id=(id) data-version=(markup_digest(content)) { (content) } }
 }
 
 pub(crate) fn heading(title: &str, description: &str) -> Markup {
@@ -164,7 +164,7 @@ pub(crate) fn table(name: &str, titles: &[&str], rows: &Markup) -> Markup {
     }
 }
 
-pub(crate) fn empty(title: &str, advice: &str) -> Markup {
+pub(crate) fn empty_state(title: &str, advice: &str) -> Markup {
     html! { .empty { p { strong { (title) } } p.muted { (text::Message(advice)) } } }
 }
 

@@ -38,7 +38,7 @@ fn is_hidden(character: char) -> bool {
 }
 
 /// Appends `text`, with a mark in place of each hidden character.
-fn push_marked(text: &str, marks: &mut usize, out: &mut String) {
+fn push_marking_hidden(text: &str, marks: &mut usize, out: &mut String) {
     for piece in text.split_inclusive(is_hidden) {
         let hidden = piece.chars().next_back().filter(|last| is_hidden(*last));
         piece[..piece.len() - hidden.map_or(0, char::len_utf8)].render_to(out);
@@ -55,7 +55,7 @@ fn push_marked(text: &str, marks: &mut usize, out: &mut String) {
 impl Render for Untrusted<'_> {
     fn render_to(&self, out: &mut String) {
         out.push_str("<bdi>");
-        push_marked(self.0, &mut 0, out);
+        push_marking_hidden(self.0, &mut 0, out);
         out.push_str("</bdi>");
     }
 }
@@ -77,7 +77,7 @@ impl Render for SqlText<'_> {
         while !rest.is_empty() {
             let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
             let (gap, after) = after.split_at(after.find(|c| !is_space(c)).unwrap_or(after.len()));
-            push_marked(word, &mut marks, out);
+            push_marking_hidden(word, &mut marks, out);
             let breaks = gap.matches('\n').count();
             match (breaks, gap.len() - breaks) {
                 (..=LINE_BREAKS_MAX, ..=BLANKS_MAX) => gap.render_to(out),
@@ -125,7 +125,7 @@ impl Render for PrincipalName<'_> {
 }
 
 /// Renders a principal, and the comma-separated principals that it acts for.
-pub(crate) fn actor(id: &str, on_behalf_of: &str) -> Markup {
+pub(crate) fn render_actor(id: &str, on_behalf_of: &str) -> Markup {
     html! {
         (PrincipalName(id))
         @for principal in on_behalf_of.split(',').filter(|it| !it.is_empty()) { " for " (PrincipalName(principal)) }

@@ -9,22 +9,22 @@ pub(crate) const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// Formats microseconds since the Unix epoch as `2026-07-01T09:30:15`, in UTC.
-pub(crate) fn iso(micros: i64) -> String {
+pub(crate) fn format_iso(micros: i64) -> String {
     Moment::at(micros).to_string().chars().take(19).collect()
 }
 
 /// Renders a time, given in microseconds since the Unix epoch.
-pub(crate) fn moment(micros: i64) -> Markup {
-    let text = iso(micros);
+pub(crate) fn render_time(micros: i64) -> Markup {
+    let text = format_iso(micros);
     html! { time datetime={ (text) "Z" } { (text.replace('T', " ")) " UTC" } }
 }
 
-pub(crate) fn optional(micros: Option<i64>) -> Markup {
-    html! { @match micros.filter(|at| *at > 0) { Some(at) => (moment(at)), None => span.muted { "Never" } } }
+pub(crate) fn render_optional(micros: Option<i64>) -> Markup {
+    html! { @match micros.filter(|at| *at > 0) { Some(at) => (render_time(at)), None => span.muted { "Never" } } }
 }
 
 /// Formats a duration in microseconds with at most two units, such as "4 min 12 s".
-pub(crate) fn duration(micros: i64) -> String {
+pub(crate) fn format_duration(micros: i64) -> String {
     let two = |large: i64, small: i64, names: [&str; 2]| match micros % large / small {
         0 => format!("{} {}", micros / large, names[0]),
         rest => format!("{} {} {rest} {}", micros / large, names[0], names[1]),
@@ -43,5 +43,5 @@ pub(crate) fn duration(micros: i64) -> String {
 /// rarely changes.
 pub(crate) fn countdown(deadline: i64, now: i64) -> Markup {
     let minutes = (deadline - now).max(0) / MINUTE + 1;
-    html! { span.countdown data-deadline=(deadline / 1_000) { "under " (duration(minutes * MINUTE)) " left" } }
+    html! { span.countdown data-deadline=(deadline / 1_000) { "under " (format_duration(minutes * MINUTE)) " left" } }
 }
