@@ -20,7 +20,7 @@ pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
         leader.wait_until_leader().await;
         let newest = Arc::clone(&state.borrow_and_update());
         // Most events are about something else, and there may be thousands of approvals.
-        if !newest.approvals.is_same(&looked_at.approvals) {
+        if !newest.approvals.ptr_eq(&looked_at.approvals) {
             next = newest.next_expiry();
         }
         looked_at = newest;

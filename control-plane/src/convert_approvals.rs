@@ -188,7 +188,7 @@ fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChan
         database: approval.request.database.to_string(),
         statements: ahead.statements.to_bytes(),
         footing: ahead.footing.to_bytes(),
-        used: approval.places_used().into_iter().collect(),
+        used: approval.used_positions().into_iter().collect(),
         usable_until_micros: approval.expires_at.0,
     }
 }
@@ -236,7 +236,7 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
         expires_at_micros: approval.expires_at.0,
         ended_reason: approval.ended_reason.clone(),
         sessions_waiting: count_to_u32(approval.seats.count(ApprovalStatus::Pending)),
-        sessions_joined: count_to_u32(approval.seats.joined()),
+        sessions_joined: count_to_u32(approval.seats.joined_count()),
         sessions_executed: count_to_u32(approval.seats.count(ApprovalStatus::Used)),
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
@@ -313,7 +313,7 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
 pub(crate) fn wire_waiter_view(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
         request: Some(
-            wire_request(&seat.who.request(&approval.request))
+            wire_request(&seat.who.to_request(&approval.request))
                 .with_impact(approval.request.impact.as_deref()),
         ),
         status: wire_status(seat.status).into(),

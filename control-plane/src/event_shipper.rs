@@ -112,8 +112,8 @@ fn event_record(source: &str, envelope: &EventEnvelope, payload: String) -> Reco
 /// hash chain would break.
 fn oversize_placeholder(envelope: &EventEnvelope) -> String {
     let payload = envelope.payload_json().as_bytes();
-    let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::of(payload));
-    let id = envelope.event.approval().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
+    let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::digest(payload));
+    let id = envelope.event.approval_id().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
     format!(
         r#"{{"type":"{kind}",{id}"{LEFT_OUT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
     )
@@ -363,6 +363,6 @@ mod tests {
         let payload = envelope.payload_json().as_bytes();
         assert_eq!(said["id"], "apr-1");
         assert_eq!(said[LEFT_OUT_FIELD]["bytes"], payload.len());
-        assert_eq!(said[LEFT_OUT_FIELD]["sha256"], format!("{:?}", EventHash::of(payload)));
+        assert_eq!(said[LEFT_OUT_FIELD]["sha256"], format!("{:?}", EventHash::digest(payload)));
     }
 }

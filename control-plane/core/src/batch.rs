@@ -1,7 +1,7 @@
 //! Several commands that take effect together, or not at all.
 
 use crate::command::{Command, Submission};
-use crate::decide::{CommandContext, decide_part, seal};
+use crate::decide::{CommandContext, chain_events, decide_ungated};
 use crate::event::Event;
 use crate::policy::PolicyCheck;
 use crate::refusal::Refusal;
@@ -18,8 +18,8 @@ pub fn decide_each(
     let mut state = state.clone();
     let mut step = |command: &Command| {
         let submission = Submission { actor: actor.clone(), at, command: command.clone() };
-        let events = decide_part(&state, &submission, check_policies)?;
-        let applied = seal(&state, &submission, events.clone())
+        let events = decide_ungated(&state, &submission, check_policies)?;
+        let applied = chain_events(&state, &submission, events.clone())
             .and_then(|sealed| sealed.iter().try_for_each(|envelope| state.apply(envelope)));
         applied.map(|()| events).map_err(|error| Refusal::Invalid(error.to_string()))
     };

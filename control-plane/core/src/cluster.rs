@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, level_raised, needs, needs_system};
+use crate::decide::{CommandContext, level_raised_event, require_member, require_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LEVEL};
 use crate::identity::administrator_rule;
@@ -93,7 +93,7 @@ pub(crate) fn decide(
     let nodes = &state.log.nodes;
     match command {
         ClusterCommand::InviteNode { hash, expires_at } => {
-            needs_system(actor)?;
+            require_system(actor)?;
             if *expires_at > at.plus(INVITATION_VALID_MAX) {
                 return Err(Refusal::Invalid(
                     "a node's invitation is valid for at most 24 hours".to_owned(),
@@ -101,12 +101,12 @@ pub(crate) fn decide(
             }
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
-            let raised = raised(state).filter(|_| nodes.is_untouched());
+            let raised = level_raise_event(state).filter(|_| nodes.is_untouched());
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
         }
         ClusterCommand::JoinNode { hash, address, above } => {
-            needs_system(actor)?;
+            require_system(actor)?;
             let ends = nodes.invitations.get(hash);
             let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
             if *ends <= at {
@@ -122,46 +122,49 @@ pub(crate) fn decide(
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }
         ClusterCommand::RemoveNode { id } => {
-            needs(state, actor, &[GROUP_ADMINS])?;
+            require_member(state, actor, &[GROUP_ADMINS])?;
             let is_news = !nodes.removed.contains(id);
             Ok(is_news.then_some(Event::ControlNodeRemoved { id: *id }).into_iter().collect())
         }
         ClusterCommand::FinalizeUpgrade => {
-            needs(state, actor, &[GROUP_ADMINS])?;
-            Ok(raised(state).into_iter().chain(administrator_rule::initial(state, at)).collect())
+            require_member(state, actor, &[GROUP_ADMINS])?;
+            Ok(level_raise_event(state)
+                .into_iter()
+                .chain(administrator_rule::initial_setting_event(state, at))
+                .collect())
         }
-        ClusterCommand::StoreAdministratorRule => needs_system(actor)
-            .map(|()| administrator_rule::initial(state, at).into_iter().collect()),
+        ClusterCommand::StoreAdministratorRule => require_system(actor)
+            .map(|()| administrator_rule::initial_setting_event(state, at).into_iter().collect()),
         ClusterCommand::SetAdministratorRule { enabled } => {
-            administrator_rule::set(state, (actor, at), *enabled)
+            administrator_rule::set_rule(state, (actor, at), *enabled)
         }
         ClusterCommand::SetRuleOptions { open_groups, step_up } => {
-            crate::gate::options::set(state, actor, open_groups.as_ref(), *step_up)
+            crate::gate::options::set_options(state, actor, open_groups.as_ref(), *step_up)
         }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }
 }
 
-fn raised(state: &ControlState) -> Option<Event> {
-    (state.log.level < LEVEL).then(|| level_raised(LEVEL))
+fn level_raise_event(state: &ControlState) -> Option<Event> {
+    (state.log.level < LEVEL).then(|| level_raised_event(LEVEL))
 }
 
-pub(crate) fn invited(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_node_invited(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ControlNodeInvited { hash, expires_at } = &envelope.event else { return };
     let invitations = &mut state.log.nodes.invitations;
     invitations.retain(|_, ends| *ends > envelope.at);
     invitations.insert(*hash, *expires_at);
 }
 
-pub(crate) fn joined(state: &mut ControlState, hash: &EventHash, id: u64) {
+pub(crate) fn apply_node_joined(state: &mut ControlState, hash: &EventHash, id: u64) {
     state.log.nodes.invitations.remove(hash);
-    crate::fleet::workloads::token_used(state, hash, Some(id));
+    crate::fleet::workloads::record_token_use(state, hash, Some(id));
     state.log.nodes.last = state.log.nodes.last.max(id);
-    key_rotation::membership_changed(state);
+    key_rotation::abandon_staged_keys(state);
 }
 
-pub(crate) fn removed(state: &mut ControlState, id: u64) {
+pub(crate) fn apply_node_removed(state: &mut ControlState, id: u64) {
     state.log.nodes.removed.insert(id);
     state.log.keys.exposed_to.insert(id);
-    key_rotation::membership_changed(state);
+    key_rotation::abandon_staged_keys(state);
 }

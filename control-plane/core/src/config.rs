@@ -24,23 +24,23 @@ impl ControlState {
         EdgeConfig {
             principals: self.principals.to_map(),
             classifications: columns.map(|(_, name, of)| (name.clone(), of.effective())).collect(),
-            ..self.small_config(environment)
+            ..self.base_config(environment)
         }
     }
 
     /// Returns the same configuration without its large parts: principals and column
     /// classifications.
     #[must_use]
-    pub fn small_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
+    pub fn base_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let mut config = EdgeConfig {
             epoch: self.epoch,
             groups: self.groups.to_value(),
             token_keys: self.token_keys.clone(),
             revoked_tokens: self.credentials.tokens.revoked.keys().cloned().collect(),
-            nodes: Self::peers(&self.nodes, environment)
+            nodes: Self::allowed_peers(&self.nodes, environment)
                 .map(|(name, node)| (name.clone(), node))
                 .collect(),
-            departed: Self::told_departures(&self.departures),
+            departed: Self::recent_departures(&self.departures),
             names_lakes: true,
             ..EdgeConfig::default()
         };
@@ -74,23 +74,29 @@ impl ControlState {
 
     /// Returns the principals whose sessions must end because, since the earlier state `before`,
     /// they were disabled or all their tokens were revoked.
-    pub fn ended_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a PrincipalId> {
-        self.principals.since(&before.principals).filter_map(|(id, now)| {
+    pub fn principals_revoked_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a PrincipalId> {
+        self.principals.changed_since(&before.principals).filter_map(|(id, now)| {
             let then = before.principals.get(id)?;
             (then.token_generation != now.token_generation).then_some(id)
         })
     }
 
     /// Returns the ids of individual tokens revoked since the earlier state `before`.
-    pub fn revoked_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a String> {
+    pub fn tokens_revoked_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a String> {
         let (now, then) = (&self.credentials.tokens.revoked, &before.credentials.tokens.revoked);
-        now.since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
+        now.changed_since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
     }
 
     /// Returns the most recently departed nodes. Every node receives this list, and reports it back
     /// if the log is restored from an older backup.
     #[must_use]
-    pub fn told_departures(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
+    pub fn recent_departures(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
         let newest = departures.values().rev().take(DEPARTURES_TOLD_MAX);
         newest.map(|gone| (gone.name.clone(), gone.key.0)).collect()
     }
@@ -99,7 +105,7 @@ impl ControlState {
     /// from all nodes, and edges send theirs to lakes.
     ///
     /// The list is needed because a certificate can outlive its node's enrolment (C6).
-    pub fn peers<'n>(
+    pub fn allowed_peers<'n>(
         nodes: &'n PersistentMap<EdgeId, FleetNode>,
         environment: Option<&EnvironmentName>,
     ) -> impl Iterator<Item = (&'n EdgeId, EnrolledNode)> {

@@ -8,15 +8,15 @@ use unicode_security::{RestrictionLevel, RestrictionLevelDetection};
 use crate::refusal::Refusal;
 
 /// Returns an error if `name` mixes scripts, or looks like one of the existing names in `known`.
-pub(crate) fn is_distinct<'a>(
+pub(crate) fn check_distinct<'a>(
     name: &str,
     mut known: impl Iterator<Item = &'a str>,
 ) -> Result<(), Refusal> {
     // Check each side of an email address separately: анна@example.org is fine.
-    if !name.split('@').all(is_of_one_script) {
+    if !name.split('@').all(is_single_script) {
         return Err(Refusal::Invalid(format!(
             "`{name}` ({}) mixes letters of several scripts, so it could be mistaken for another name; use a single script",
-            escaped(name)
+            escape_non_ascii(name)
         )));
     }
     // Two ASCII names never conflict: `modern` and `modem` are both fine.
@@ -29,7 +29,7 @@ pub(crate) fn is_distinct<'a>(
     })
 }
 
-fn is_of_one_script(part: &str) -> bool {
+fn is_single_script(part: &str) -> bool {
     let letters: String = part.chars().filter(|c| c.is_alphanumeric()).collect();
     // Japanese, Chinese and Korean are written with Latin letters among them; nothing there looks like a Latin letter.
     letters.check_restriction_level(RestrictionLevel::HighlyRestrictive)
@@ -41,7 +41,7 @@ fn looks_like(name: &str, known: &str) -> bool {
 }
 
 /// Escapes non-ASCII characters, to reveal those that only look like ASCII.
-fn escaped(name: &str) -> String {
+fn escape_non_ascii(name: &str) -> String {
     let shown = |c: char| if c.is_ascii() { c.to_string() } else { c.escape_unicode().to_string() };
     name.chars().map(shown).collect()
 }
@@ -53,23 +53,23 @@ mod tests {
     const KNOWN: [&str; 3] = ["dbora", "modem", "анна"];
 
     fn check(name: &str) -> Result<(), Refusal> {
-        is_distinct(name, KNOWN.into_iter())
+        check_distinct(name, KNOWN.into_iter())
     }
 
     #[test]
-    fn names_that_pass_for_others_are_refused() {
+    fn mixed_script_and_lookalike_names_are_refused() {
         let mixed = check("db\u{43e}ra").expect_err("a Cyrillic о").to_string();
         assert!(mixed.contains(r"db\u{43e}ra"), "{mixed}");
         // Greek, full-width and mathematical letters; then wholly Cyrillic, and Latin that looks like Cyrillic.
         for name in ["dan\u{3b1}", "\u{ff44}ana", "\u{1d41d}ana", "m\u{3bf}dem"] {
             assert!(matches!(check(name), Err(Refusal::Invalid(_))), "{name}");
         }
-        let whole = is_distinct("\u{430}\u{441}\u{435}", ["ace"].into_iter());
+        let whole = check_distinct("\u{430}\u{441}\u{435}", ["ace"].into_iter());
         assert!(matches!(whole, Err(Refusal::Conflict(_))), "{whole:?}");
     }
 
     #[test]
-    fn names_in_any_one_script_are_fine() {
+    fn single_script_names_are_accepted() {
         let names = [
             "dana",
             "modern",

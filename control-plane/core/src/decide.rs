@@ -25,17 +25,22 @@ pub fn decide(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let events = decide_part(state, submission, check_policies)?;
-    let mut events = crate::gate::admit(state, submission, events)?;
+    let events = decide_ungated(state, submission, check_policies)?;
+    let mut events = crate::gate::enforce_approval(state, submission, events)?;
     if let Command::ApproveChange { change, .. } = &submission.command {
-        events.extend(approvals::config_changes::apply(state, submission.at, &events, change)?);
+        events.extend(approvals::config_changes::decide_approved_change(
+            state,
+            submission.at,
+            &events,
+            change,
+        )?);
     }
-    events.extend(identity::administrator_rule::turned_on(state, submission, &events));
+    events.extend(identity::administrator_rule::auto_enable_event(state, submission, &events));
     Ok(events)
 }
 
 /// Like [`decide`], without the check for a second administrator. A batch gets that check as a whole.
-pub(crate) fn decide_part(
+pub(crate) fn decide_ungated(
     state: &ControlState,
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
@@ -43,7 +48,7 @@ pub(crate) fn decide_part(
     let by = (&submission.actor, submission.at);
     match &submission.command {
         Command::Bootstrap { cluster, admin, token_key } => {
-            needs_system(&submission.actor)?;
+            require_system(&submission.actor)?;
             principals::bootstrap(state, cluster, admin, token_key)
         }
         Command::Identity(command) => identity::decide(state, by, command),
@@ -64,7 +69,7 @@ pub(crate) fn decide_part(
 }
 
 /// Returns the calling principal, or an error unless it is enabled and in one of `groups`.
-pub(crate) fn needs<'a>(
+pub(crate) fn require_member<'a>(
     state: &ControlState,
     actor: &'a ActorName,
     groups: &[&str],
@@ -76,7 +81,7 @@ pub(crate) fn needs<'a>(
 }
 
 /// Returns the calling node, or an error unless the caller is an enrolled node.
-pub(crate) fn needs_node<'a, 's>(
+pub(crate) fn require_node<'a, 's>(
     state: &'s ControlState,
     actor: &'a ActorName,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
@@ -91,11 +96,11 @@ pub(crate) fn needs_node<'a, 's>(
 
 /// Returns the calling edge, or an error unless the caller is an enrolled edge. A lake has no
 /// authority over databases or their users.
-pub(crate) fn needs_edge<'a, 's>(
+pub(crate) fn require_edge<'a, 's>(
     state: &'s ControlState,
     actor: &'a ActorName,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
-    let (name, node) = needs_node(state, actor)?;
+    let (name, node) = require_node(state, actor)?;
     match node.kind {
         NodeKind::Edge => Ok((name, node)),
         NodeKind::Lake => {
@@ -105,14 +110,14 @@ pub(crate) fn needs_edge<'a, 's>(
     }
 }
 
-pub(crate) fn needs_system(actor: &ActorName) -> Result<(), Refusal> {
+pub(crate) fn require_system(actor: &ActorName) -> Result<(), Refusal> {
     if *actor == ActorName::System {
         return Ok(());
     }
     Err(Refusal::Forbidden { actor: actor.to_string(), needs: "the control plane".to_owned() })
 }
 
-pub(crate) fn short(what: &str, text: &str) -> Result<(), Refusal> {
+pub(crate) fn check_length(what: &str, text: &str) -> Result<(), Refusal> {
     if text.len() <= TEXT_BYTES_MAX {
         return Ok(());
     }
@@ -123,7 +128,7 @@ pub(crate) fn short(what: &str, text: &str) -> Result<(), Refusal> {
 }
 
 /// Returns the event that raises the log level and names this version as the minimum.
-pub(crate) fn level_raised(level: u32) -> Event {
+pub(crate) fn level_raised_event(level: u32) -> Event {
     Event::LevelRaised { level, needs: env!("CARGO_PKG_VERSION").to_owned() }
 }
 
@@ -131,7 +136,7 @@ pub(crate) fn level_raised(level: u32) -> Event {
 ///
 /// If any event changes the edge configuration, all of them get one new epoch (E5: one command, one
 /// epoch). If any needs a higher log level, a `LevelRaised` event is inserted first.
-pub fn seal(
+pub fn chain_events(
     state: &ControlState,
     submission: &Submission,
     events: Vec<Event>,
@@ -141,7 +146,7 @@ pub fn seal(
         Some(Event::LevelRaised { level, .. }) => *level,
         _ => state.log.level,
     };
-    let raised = (level > allowed).then(|| level_raised(level));
+    let raised = (level > allowed).then(|| level_raised_event(level));
     let events: Vec<Event> = raised.into_iter().chain(events).collect();
     let changes = events.iter().any(Event::changes_configuration);
     let passed = events.iter().filter_map(|event| match event {

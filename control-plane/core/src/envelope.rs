@@ -44,7 +44,7 @@ pub struct EventEnvelope {
     previous_hash: EventHash,
     hash: EventHash,
     /// The JSON of the body, then `previous_hash` and `hash` as its last two fields, without spaces.
-    stored: Arc<str>,
+    stored_json: Arc<str>,
 }
 
 /// The reason why an event cannot be appended to a log (C1).
@@ -156,7 +156,7 @@ impl ChainLinks {
     }
 
     /// Returns `self`, or an error unless its event directly follows that of `before`.
-    pub fn follow(self, before: &Self) -> Result<Self, ChainError> {
+    pub fn check_follows(self, before: &Self) -> Result<Self, ChainError> {
         let (last, found) = (before.seq.0, self.seq.0);
         if found != last.saturating_add(1) {
             return Err(ChainError::Gap { last, found });
@@ -169,13 +169,13 @@ impl ChainLinks {
 }
 
 /// Returns the suffix of a stored event: both hashes and the closing brace.
-fn tail(previous_hash: EventHash, hash: EventHash) -> String {
+fn hash_suffix(previous_hash: EventHash, hash: EventHash) -> String {
     let (previous, own) = (hex::encode(previous_hash.0), hex::encode(hash.0));
     format!(r#","previous_hash":"{previous}","hash":"{own}"}}"#)
 }
 
 /// Hashes the previous hash and the body's JSON. `body` is that JSON without its closing brace.
-fn chained(previous_hash: EventHash, body: &str) -> EventHash {
+fn chain_hash(previous_hash: EventHash, body: &str) -> EventHash {
     let mut hash = Sha256::new();
     hash.update(previous_hash.0);
     hash.update(body);
@@ -184,8 +184,8 @@ fn chained(previous_hash: EventHash, body: &str) -> EventHash {
 }
 
 fn is_intact(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {
-    let body = stored.strip_suffix(&tail(previous_hash, hash));
-    body.is_some_and(|body| chained(previous_hash, body) == hash)
+    let body = stored.strip_suffix(&hash_suffix(previous_hash, hash));
+    body.is_some_and(|body| chain_hash(previous_hash, body) == hash)
 }
 
 /// An event as the lake records it, which omits the epoch and the previous hash.
@@ -216,7 +216,11 @@ impl RecordedEvent<'_> {
     /// Reconstructs the stored JSON and the epoch, given the epoch and the hash of the preceding
     /// event. Returns `None` if the result does not match `self.hash`.
     #[must_use]
-    pub fn stored(&self, before: Epoch, previous_hash: EventHash) -> Option<(String, Epoch)> {
+    pub fn rebuild_stored_json(
+        &self,
+        before: Epoch,
+        previous_hash: EventHash,
+    ) -> Option<(String, Epoch)> {
         let event: &RawValue = serde_json::from_str(self.payload_json).ok()?;
         let passed = match serde_json::from_str(self.payload_json) {
             Ok(Event::EpochPassed { held, .. }) => held,
@@ -229,8 +233,8 @@ impl RecordedEvent<'_> {
             let body = RecordedBody { seq: self.seq, at: self.at, actor, epoch, event };
             let mut text = serde_json::to_string(&body).ok()?;
             text.pop();
-            let is_it = chained(previous_hash, &text) == self.hash;
-            is_it.then(|| (text + &tail(previous_hash, self.hash), epoch))
+            let is_it = chain_hash(previous_hash, &text) == self.hash;
+            is_it.then(|| (text + &hash_suffix(previous_hash, self.hash), epoch))
         })
     }
 }
@@ -241,8 +245,8 @@ impl EventEnvelope {
         let failed = |reason: String| ChainError::Encode(body.seq.0, reason);
         let mut text = serde_json::to_string(body).map_err(|e| failed(e.to_string()))?;
         text.pop(); // the closing brace: the links go before it
-        let hash = chained(previous_hash, &text);
-        text.push_str(&tail(previous_hash, hash));
+        let hash = chain_hash(previous_hash, &text);
+        text.push_str(&hash_suffix(previous_hash, hash));
         if text.len() > EVENT_BYTES_MAX {
             return Err(ChainError::TooLarge { bytes: text.len() });
         }
@@ -261,20 +265,20 @@ impl EventEnvelope {
             }
         })?;
         let body = EventBody { seq, at, actor, epoch, event };
-        Ok(Self { body, previous_hash, hash, stored: text.into() })
+        Ok(Self { body, previous_hash, hash, stored_json: text.into() })
     }
 
     /// Returns the stored JSON.
     #[must_use]
-    pub fn stored(&self) -> &str {
-        &self.stored
+    pub fn stored_json(&self) -> &str {
+        &self.stored_json
     }
 
     /// Returns the `event` field of the stored JSON.
     #[must_use]
     pub fn payload_json(&self) -> &str {
         // Cannot fail: the envelope was parsed from this string.
-        serde_json::from_str::<RawEnvelope<'_>>(&self.stored).map_or("", |row| row.event.get())
+        serde_json::from_str::<RawEnvelope<'_>>(&self.stored_json).map_or("", |row| row.event.get())
     }
 
     /// The hash of the event before; zeros for the first.
@@ -291,7 +295,7 @@ impl EventEnvelope {
 
     /// Returns true if the stored JSON matches its hash.
     pub(crate) fn is_intact(&self) -> bool {
-        is_intact(&self.stored, self.previous_hash, self.hash)
+        is_intact(&self.stored_json, self.previous_hash, self.hash)
     }
 }
 
@@ -304,7 +308,7 @@ impl Deref for EventEnvelope {
 
 impl Serialize for EventEnvelope {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let raw: &RawValue = serde_json::from_str(&self.stored).map_err(ser::Error::custom)?;
+        let raw: &RawValue = serde_json::from_str(&self.stored_json).map_err(ser::Error::custom)?;
         raw.serialize(serializer)
     }
 }

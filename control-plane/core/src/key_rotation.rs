@@ -14,7 +14,7 @@ use writ_model::config::TokenKey;
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, needs};
+use crate::decide::{CommandContext, require_member};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::persistent_map::PersistentMap;
@@ -114,7 +114,7 @@ pub(crate) fn decide(
     let keys = &state.log.keys;
     let is_due = keys.overlap_ends.is_none_or(|ends| ends <= at);
     if !(*command == KeyCommand::Retire && *actor == ActorName::System && is_due) {
-        needs(state, actor, &[GROUP_ADMINS])?;
+        require_member(state, actor, &[GROUP_ADMINS])?;
     }
     match command {
         KeyCommand::Stage { token_key, ca, overlap } => {
@@ -134,7 +134,7 @@ pub(crate) fn decide(
         KeyCommand::Retire => {
             let Some(retired) = end_overlap(state) else { return Ok(Vec::new()) };
             // An overlap is cut short after a theft, and the thief may have issued these.
-            let voided = if is_due { Vec::new() } else { restore::unused_secrets_end(state) };
+            let voided = if is_due { Vec::new() } else { restore::void_unused_secrets(state) };
             Ok([retired].into_iter().chain(voided).collect())
         }
     }
@@ -146,7 +146,7 @@ pub(crate) fn end_overlap(state: &ControlState) -> Option<Event> {
 }
 
 /// Applies a `KeysStaged` event.
-pub(crate) fn staged(state: &mut ControlState, token_key: &TokenKey, ca: EventHash) {
+pub(crate) fn apply_staged(state: &mut ControlState, token_key: &TokenKey, ca: EventHash) {
     let staged = StagedKeys { token_key_id: token_key.id.clone(), ca };
     if let Some(abandoned) = state.log.keys.staged.replace(staged) {
         state.token_keys.retain(|key| key.id != abandoned.token_key_id);
@@ -155,7 +155,7 @@ pub(crate) fn staged(state: &mut ControlState, token_key: &TokenKey, ca: EventHa
 }
 
 /// Applies a `KeysRotated` event.
-pub(crate) fn rotated(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_rotated(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::KeysRotated { token_key_id, overlap_ends } = &envelope.event else { return };
     state.log.keys = KeyRotation {
         version: state.log.keys.version.saturating_add(1),
@@ -170,7 +170,7 @@ pub(crate) fn rotated(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 /// Applies a `KeysRetired` event.
-pub(crate) fn retired(state: &mut ControlState) {
+pub(crate) fn apply_retired(state: &mut ControlState) {
     let KeyRotation { version, current, staged, overlap_ends, .. } = &mut state.log.keys;
     (*version, *overlap_ends) = (version.saturating_add(1), None);
     let staged = staged.as_ref().map(|staged| &staged.token_key_id);
@@ -179,6 +179,6 @@ pub(crate) fn retired(state: &mut ControlState) {
 
 /// Abandons the staged keys when the control plane's nodes change. A new node may lack them, and a
 /// removed node may hold them.
-pub(crate) fn membership_changed(state: &mut ControlState) {
+pub(crate) fn abandon_staged_keys(state: &mut ControlState) {
     state.log.keys.staged = None;
 }

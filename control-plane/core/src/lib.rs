@@ -36,7 +36,7 @@ pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
 pub use approvals::waiters::{Waiter, WaiterList, WaitingSession};
 pub use command::{Command, Submission};
 pub use databases::classifications::ClassifiedColumns;
-pub use decide::{decide, seal};
+pub use decide::{chain_events, decide};
 pub use envelope::{
     ChainError, ChainLinks, EVENT_BYTES_MAX, EventBody, EventEnvelope, EventReadError,
     NewerLogError, RecordedEvent,

@@ -26,7 +26,7 @@ pub struct PersistentMap<K, V>(Arc<Vec<Arc<MapChunk<K, V>>>>);
 type KeyPosition = (usize, Result<usize, usize>);
 
 impl<K: Ord, V> PersistentMap<K, V> {
-    fn place(&self, key: &K) -> KeyPosition {
+    fn locate_key(&self, key: &K) -> KeyPosition {
         let is_before =
             |piece: &Arc<MapChunk<K, V>>| piece.last().is_some_and(|(last, _)| last < key);
         let number = self.0.partition_point(is_before);
@@ -37,22 +37,22 @@ impl<K: Ord, V> PersistentMap<K, V> {
     /// Returns the value for `key`.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
-        let (piece, Ok(at)) = self.place(key) else { return None };
+        let (piece, Ok(at)) = self.locate_key(key) else { return None };
         self.0.get(piece)?.get(at).map(|(_, value)| &**value)
     }
 
     /// Returns true if the map contains `key`.
     #[must_use]
     pub fn contains_key(&self, key: &K) -> bool {
-        self.place(key).1.is_ok()
+        self.locate_key(key).1.is_ok()
     }
 
     /// Returns the entries that may differ from those in `before`, an earlier clone. Chunks that
     /// both maps still share are skipped.
-    pub fn since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+    pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let is_shared = move |number: usize, piece: &Arc<MapChunk<K, V>>| {
             let is_at = |at: usize| before.0.get(at).is_some_and(|then| Arc::ptr_eq(then, piece));
-            is_at(number) || piece.first().is_some_and(|(key, _)| is_at(before.place(key).0))
+            is_at(number) || piece.first().is_some_and(|(key, _)| is_at(before.locate_key(key).0))
         };
         let pieces = self.0.iter().enumerate().filter(move |(at, piece)| !is_shared(*at, piece));
         pieces.flat_map(|(_, piece)| piece.iter()).map(|(key, value)| (key, &**value))
@@ -63,7 +63,7 @@ impl<K, V> PersistentMap<K, V> {
     /// Returns true if both maps are unmodified clones of each other. This implies equality, and
     /// takes constant time.
     #[must_use]
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
@@ -109,14 +109,14 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
     /// Returns a mutable reference to the value for `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         // Search first, so that a missing key copies nothing.
-        let (piece, Ok(at)) = self.place(key) else { return None };
+        let (piece, Ok(at)) = self.locate_key(key) else { return None };
         let piece = Arc::make_mut(Arc::make_mut(&mut self.0).get_mut(piece)?);
         piece.get_mut(at).map(|(_, value)| Arc::make_mut(value))
     }
 
     /// Inserts a value, replacing any existing value for `key`.
     pub fn insert(&mut self, key: K, value: V) {
-        let (number, at) = self.place(&key);
+        let (number, at) = self.locate_key(&key);
         let pieces = Arc::make_mut(&mut self.0);
         // A key greater than all others goes into the last chunk.
         let number = number.min(pieces.len().saturating_sub(1));
@@ -157,7 +157,7 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
 
     /// Removes and returns the value for `key`.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (number, Ok(at)) = self.place(key) else { return None };
+        let (number, Ok(at)) = self.locate_key(key) else { return None };
         let pieces = Arc::make_mut(&mut self.0);
         let piece = Arc::make_mut(pieces.get_mut(number)?);
         let (_, value) = piece.remove(at);
@@ -322,7 +322,7 @@ mod tests {
         PopFirst,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step_strategy() -> impl Strategy<Value = Step> {
         let key = || 0..400_u16;
         prop_oneof![
             12 => (key(), any::<u8>()).prop_map(|(key, value)| Step::Insert(key, value)),
@@ -333,7 +333,7 @@ mod tests {
         ]
     }
 
-    fn take(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
+    fn apply_step(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
         match *step {
             Step::Insert(key, value) => {
                 table.insert(key, value);
@@ -355,11 +355,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_and_copies_stay_as_they_were(steps in prop::collection::vec(step(), 0..900)) {
+        fn behaves_like_btree_map_and_clones_are_unaffected_by_changes(steps in prop::collection::vec(step_strategy(), 0..900)) {
             let (mut table, mut map) = (PersistentMap::default(), BTreeMap::new());
             let mut before = (table.clone(), map.clone());
             for (number, step) in steps.iter().enumerate() {
-                take(&mut table, &mut map, step);
+                apply_step(&mut table, &mut map, step);
                 if number % 100 == 0 {
                     prop_assert_eq!(&before.0.to_map(), &before.1);
                     before = (table.clone(), map.clone());
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_copies_one_value() {
+    fn changing_a_shared_map_clones_only_the_affected_values() {
         #[derive(Debug, Default)]
         struct Counted(Arc<std::sync::atomic::AtomicUsize>);
         impl Clone for Counted {

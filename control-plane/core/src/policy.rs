@@ -2,7 +2,7 @@
 
 use writ_model::config::{PolicyFile, policy_digest};
 
-use crate::decide::{CommandContext, needs};
+use crate::decide::{CommandContext, require_member};
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -48,7 +48,7 @@ pub(crate) fn decide(
     command: &PolicySetCommand,
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    needs(state, actor, &[GROUP_ADMINS])?;
+    require_member(state, actor, &[GROUP_ADMINS])?;
     match command {
         PolicySetCommand::ReplacePolicies { digest, .. }
             if *digest != policy_digest(&state.policies) =>
@@ -57,11 +57,11 @@ pub(crate) fn decide(
                 "the policy in force is no longer {digest}, so nothing was applied; see `writ policy history`, and plan again"
             )))
         }
-        _ => apply(state, command.files(), check),
+        _ => replace_policies(state, command.files(), check),
     }
 }
 
-fn apply(
+fn replace_policies(
     state: &ControlState,
     files: &[PolicyFile],
     check: PolicyCheck<'_>,
@@ -88,7 +88,11 @@ fn apply(
 }
 
 /// Applies a `PoliciesApplied` event.
-pub(crate) fn applied(state: &mut ControlState, envelope: &EventEnvelope, files: &[PolicyFile]) {
+pub(crate) fn store_policies(
+    state: &mut ControlState,
+    envelope: &EventEnvelope,
+    files: &[PolicyFile],
+) {
     state.policies = files.to_vec().into();
     if !matches!(envelope.actor, ActorName::Node(_)) {
         state.log.policies_changed_at = Some(envelope.at);

@@ -43,21 +43,25 @@ pub struct LostEvents {
 
 impl LostEvents {
     /// Returns `self` if nodes may still report newer events at `at`.
-    fn lately(self, at: Timestamp) -> Option<Self> {
+    fn if_recent(self, at: Timestamp) -> Option<Self> {
         (at < self.since.plus(NODES_ARE_HEARD_FOR)).then_some(self)
     }
 }
 
 /// Returns the known loss, if it was detected within `NODES_ARE_HEARD_FOR`.
-pub(crate) fn lately(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
-    state.log.lost.and_then(|lost| lost.lately(at))
+pub(crate) fn recent_loss(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
+    state.log.lost.and_then(|lost| lost.if_recent(at))
 }
 
 /// Returns true if `held` is newer than both the log and the earlier reports of other nodes.
-pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersion) -> bool {
+pub(crate) fn is_newest_version(
+    state: &ControlState,
+    at: Timestamp,
+    held: HeldConfigVersion,
+) -> bool {
     let says_more = |event: EventSeq| match state.log.lost {
         None => true,
-        Some(lost) => lost.lately(at).is_some_and(|lost| event > lost.event),
+        Some(lost) => lost.if_recent(at).is_some_and(|lost| event > lost.event),
     };
     let is_another = held.epoch == state.epoch && held.event.is_some();
     held.epoch > state.epoch || is_another || held.event.is_some_and(says_more)
@@ -67,17 +71,17 @@ pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersi
 /// have signed it (C6).
 #[must_use]
 pub fn needs_declaration(state: &ControlState, at: Timestamp, held: HeldConfigVersion) -> bool {
-    is_news(state, at, held) && lately(state, at).is_none()
+    is_newest_version(state, at, held) && recent_loss(state, at).is_none()
 }
 
 /// Returns true while a node that is ahead of the log waits for a declared restore.
 #[must_use]
-pub fn is_undeclared(state: &ControlState) -> bool {
+pub fn awaits_declaration(state: &ControlState) -> bool {
     state.log.node_ahead.as_ref().is_some_and(|it| state.nodes.contains_key(it))
 }
 
 /// Returns the events for the first sign that the log is an older copy. They only reduce access.
-pub(crate) fn node_ahead(
+pub(crate) fn node_ahead_events(
     state: &ControlState,
     at: Timestamp,
     node: &writ_model::EdgeId,
@@ -87,24 +91,24 @@ pub(crate) fn node_ahead(
     let reported = Event::RecordsDiverged { name: node.clone(), reason: UNDECLARED.to_owned() };
     match is_declared {
         _ if !needs_declaration(state, at, held) => Vec::new(),
-        true => restored(state),
-        false if is_undeclared(state) => Vec::new(),
-        false => [reported].into_iter().chain(given_ends(state)).collect(),
+        true => restore_events(state),
+        false if awaits_declaration(state) => Vec::new(),
+        false => [reported].into_iter().chain(revoke_open_grants(state)).collect(),
     }
 }
 
 /// Returns the events of a declared restore that has lost events.
-pub(crate) fn restored(state: &ControlState) -> Vec<Event> {
-    [Event::LogRestored {}].into_iter().chain(given_ends(state)).collect()
+pub(crate) fn restore_events(state: &ControlState) -> Vec<Event> {
+    [Event::LogRestored {}].into_iter().chain(revoke_open_grants(state)).collect()
 }
 
 /// Returns events that end all open approvals, temporary access, invitations and join tokens. Any of them may have
 /// been used, denied or revoked after the backup. The same holds for the overlap of a key rotation.
-pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
+pub(crate) fn revoke_open_grants(state: &ControlState) -> Vec<Event> {
     let memberships = state
         .principals
         .values()
-        .flat_map(|user| user.temporary.iter().map(|it| access::revoked(&user.id, it)));
+        .flat_map(|user| user.temporary.iter().map(|it| access::revocation_event(&user.id, it)));
     let open = state.approvals.values().filter(|it| it.status.can_expire() && !it.awaits_review());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
         id: approval.id.clone(),
@@ -112,13 +116,13 @@ pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
     });
     cancelled
         .chain(memberships)
-        .chain(unused_secrets_end(state))
+        .chain(void_unused_secrets(state))
         .chain(key_rotation::end_overlap(state))
         .collect()
 }
 
 /// Returns events that void all unused invitations and join tokens.
-pub(crate) fn unused_secrets_end(state: &ControlState) -> Vec<Event> {
+pub(crate) fn void_unused_secrets(state: &ControlState) -> Vec<Event> {
     let invitations = state.credentials.invitations.keys();
     let invitations = invitations.map(|hash| Event::InvitationWithdrawn { hash: *hash });
     let tokens = state.join_tokens.keys().map(|hash| Event::JoinTokenUsed { hash: *hash });
@@ -126,7 +130,7 @@ pub(crate) fn unused_secrets_end(state: &ControlState) -> Vec<Event> {
 }
 
 /// Applies a `LogRestored` event: the events after the backup were not recovered.
-pub(crate) fn was_restored(state: &mut ControlState, at: Timestamp) {
+pub(crate) fn apply_log_restored(state: &mut ControlState, at: Timestamp) {
     // These invitations may have been used since the backup.
     state.log.nodes.invitations = PersistentMap::default();
     state.log.node_ahead = None;
@@ -134,9 +138,9 @@ pub(crate) fn was_restored(state: &mut ControlState, at: Timestamp) {
 }
 
 /// Applies an `EpochPassed` event: a node proved that it knows later events.
-pub(crate) fn was_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
+pub(crate) fn apply_epoch_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
     // Earlier versions did not record the event.
     let Some(event) = event else { return };
-    let lost = lately(state, at).unwrap_or(LostEvents { event, since: at });
+    let lost = recent_loss(state, at).unwrap_or(LostEvents { event, since: at });
     state.log.lost = Some(LostEvents { event: lost.event.max(event), ..lost });
 }

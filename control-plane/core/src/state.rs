@@ -166,7 +166,7 @@ impl ControlState {
     /// Returns the approval that `edge` requested with idempotency key `key`, and the session's
     /// `Waiter` in it. The approval `near`, where the session was last seen, is searched first.
     #[must_use]
-    pub fn seat(
+    pub fn find_waiter(
         &self,
         edge: &EdgeId,
         key: &str,

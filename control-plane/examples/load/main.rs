@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
-use writ_control_core::{ActorName, Command, Event, Submission, approvals, seal};
+use writ_control_core::{ActorName, Command, Event, Submission, approvals, chain_events};
 use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
 use writ_control_plane::raft::{
     Durability, EventBatch, EventStateMachine, LogStore, Raft, RaftStore,
@@ -313,7 +313,7 @@ async fn grow_log(dir: &Path) -> Result<()> {
             Result::Ok(Event::PrincipalGroupsSet { id, groups })
         };
         let numbers = now.last.0..now.last.0 + ENTRY_EVENTS as u64;
-        let events = seal(&now, &submission, numbers.map(event).collect::<Result<_>>()?)?;
+        let events = chain_events(&now, &submission, numbers.map(event).collect::<Result<_>>()?)?;
         raft.client_write(EventBatch { after: now.last, events, answered: Vec::new() }).await?;
     }
     raft.shutdown().await?;

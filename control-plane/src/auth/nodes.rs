@@ -40,7 +40,7 @@ impl CallingNode {
         let key = EventHash(peer::key_digest(certificate).map_err(invalid)?);
         match state.nodes.get(&name) {
             // C6: an unexpired certificate is not enough once the name has been bound to another key.
-            Some(node) if node.kind == kind && node.is_held_by(&key) => {
+            Some(node) if node.kind == kind && node.is_bound_to_key(&key) => {
                 Ok(Self { name, key, enrolled: node.clone() })
             }
             _ => Err(not_enrolled_error(state, &name, &key)),

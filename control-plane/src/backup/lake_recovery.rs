@@ -181,8 +181,8 @@ fn decode_next_event(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, 
         payload_json: &event.payload,
         hash: EventHash(event.hash),
     };
-    let (stored, epoch) = recorded.stored(end.epoch, end.links.hash())?;
-    let links = ChainLinks::read(stored.as_bytes()).ok()?.follow(&end.links).ok()?;
+    let (stored, epoch) = recorded.rebuild_stored_json(end.epoch, end.links.hash())?;
+    let links = ChainLinks::read(stored.as_bytes()).ok()?.check_follows(&end.links).ok()?;
     Some((stored, LogEnd { links, epoch }))
 }
 

@@ -256,6 +256,6 @@ fn verify_chain(last: ChainLinks, events: &[String]) -> Result<ChainLinks, Strin
             EventReadError::Newer(newer) => newer.to_string(),
             EventReadError::Damaged(reason) => reason,
         })?;
-        links.follow(&last).map_err(|error| error.to_string())
+        links.check_follows(&last).map_err(|error| error.to_string())
     })
 }

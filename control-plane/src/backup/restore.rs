@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use writ_control_core::{
-    ActorName, ChainLinks, Command, ControlState, Submission, decide, fleet, seal,
+    ActorName, ChainLinks, Command, ControlState, Submission, chain_events, decide, fleet,
 };
 use writ_model::{Epoch, EventSeq, Timestamp};
 use writ_node::private_directory;
@@ -174,8 +174,8 @@ fn revoke_stale_access(store: &RaftStore, state: &ControlState, now: Timestamp) 
         command: Command::Fleet(fleet::FleetCommand::GoOnFromCopy),
     };
     let events = decide(state, &submission, &|_| Ok(())).map_err(io::Error::other)?;
-    let events = seal(state, &submission, events).map_err(io::Error::other)?;
-    let stored: Vec<String> = events.iter().map(|event| event.stored().to_owned()).collect();
+    let events = chain_events(state, &submission, events).map_err(io::Error::other)?;
+    let stored: Vec<String> = events.iter().map(|event| event.stored_json().to_owned()).collect();
     store.append_stored_events(store.chain_links(state.last)?.unwrap_or_default(), &stored)?;
     store.sync()
 }

@@ -146,7 +146,8 @@ impl FederationService {
     async fn verify_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
         let state = self.leader.state();
         // Only the issuer of a matching rule is contacted, never a URL from the token.
-        let (name, rule) = state.credentials.federation.workload(&jwt::unverified_claims(jwt)?)?;
+        let (name, rule) =
+            state.credentials.federation.match_workload_rule(&jwt::unverified_claims(jwt)?)?;
         let issuer = self.issuers.get(&rule.issuer)?;
         let claims = issuer.verify(jwt, &rule.audience, self.leader.now()).await?;
         let login = self.request_id("login");

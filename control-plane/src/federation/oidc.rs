@@ -245,7 +245,7 @@ impl OidcClient {
         tokens: &ProviderTokens,
     ) -> Result<Claims, LoginError> {
         let endpoint = self.metadata.discovery.userinfo_endpoint.as_ref();
-        let Some(url) = endpoint.filter(|_| self.provider.misses_claims(&claims)) else {
+        let Some(url) = endpoint.filter(|_| self.provider.lacks_login_claims(&claims)) else {
             return Ok(claims);
         };
         let bearer = Some(tokens.access_token().secret().as_str());

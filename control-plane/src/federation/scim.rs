@@ -5,8 +5,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::scim::query::{DirectoryReader, PAGE_SIZE_MAX, ScimQuery, list_response};
-use writ_control_core::scim::schema::{ResourceKind, member};
-use writ_control_core::scim::{ScimCommand, ScimWrite, refusal};
+use writ_control_core::scim::schema::{ResourceKind, json_member};
+use writ_control_core::scim::{ScimCommand, ScimWrite, scim_refusal};
 use writ_control_core::{ActorName, EventHash, Refusal, RefusalKind};
 use writ_model::Timestamp;
 use writ_proto::v1::{ScimRequest, ScimResponse};
@@ -82,7 +82,7 @@ fn response(status: u16, body: &Value) -> ScimResponse {
 impl FederationService {
     /// Answers a SCIM request. Refusals other than "not found" are recorded in the log.
     pub(crate) async fn scim(&self, bearer: &str, request: ScimRequest) -> ScimResponse {
-        let token = EventHash::of(bearer.as_bytes());
+        let token = EventHash::digest(bearer.as_bytes());
         let provider = self
             .leader
             .state()
@@ -108,7 +108,7 @@ impl FederationService {
         let ScimRequest { method, base_url, path, query, body } = request;
         let body = || {
             serde_json::from_slice::<Value>(&body)
-                .map_err(|e| refusal("invalidSyntax", e.to_string()))
+                .map_err(|e| scim_refusal("invalidSyntax", e.to_string()))
         };
         let parameters = url::form_urlencoded::parse(query.as_bytes());
         let query =
@@ -198,16 +198,17 @@ fn format_time(at: Timestamp) -> String {
 /// Reads the parameters of a query string or of a `SearchRequest`.
 fn parse_query(parameters: &Value) -> ScimQuery {
     let number = |name| {
-        let value = member(parameters, name)?;
+        let value = json_member(parameters, name)?;
         let number = value.as_i64().or_else(|| value.as_str()?.parse().ok())?;
         usize::try_from(number.max(0)).ok()
     };
-    let list = |name| match member(parameters, name) {
+    let list = |name| match json_member(parameters, name) {
         Some(Value::String(text)) => text.split(',').map(|it| it.trim().to_owned()).collect(),
         other => other.and_then(|it| serde_json::from_value(it.clone()).ok()).unwrap_or_default(),
     };
     ScimQuery {
-        filter: member(parameters, "filter").map(|it| it.as_str().unwrap_or_default().to_owned()),
+        filter: json_member(parameters, "filter")
+            .map(|it| it.as_str().unwrap_or_default().to_owned()),
         start_index: number("startIndex"),
         count: number("count"),
         attributes: list("attributes"),

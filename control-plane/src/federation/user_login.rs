@@ -235,7 +235,7 @@ impl FederationService {
         if let Some(id) = before
             .credentials
             .federation
-            .user(&issuer, &subject)
+            .user_for_account(&issuer, &subject)
             .filter(|id| check_withheld_groups(&before, id).is_err())
         {
             // The claims may confirm the membership. If they do not, the log must show no login.
@@ -257,7 +257,7 @@ impl FederationService {
         // The provider or the link may have been removed since the command was decided.
         let state = self.leader.state();
         state.credentials.federation.provider(provider)?;
-        let id = state.credentials.federation.user(&issuer, &subject);
+        let id = state.credentials.federation.user_for_account(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
         check_withheld_groups(&state, id)?;
         Ok(state.actor(id).map_err(Refusal::from)?)

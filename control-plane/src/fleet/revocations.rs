@@ -20,8 +20,8 @@ pub(crate) async fn push_revocations(
     let mut before = Arc::clone(&state.borrow_and_update());
     while state.changed().await.is_ok() {
         let now = Arc::clone(&state.borrow_and_update());
-        let principals = now.ended_since(&before).map(ToString::to_string);
-        for ground in principals.chain(now.revoked_since(&before).cloned()) {
+        let principals = now.principals_revoked_since(&before).map(ToString::to_string);
+        for ground in principals.chain(now.tokens_revoked_since(&before).cloned()) {
             for edge in fleet.edges_using_credential(session_credentials::digest(&ground)) {
                 let revocation = v1::Revocation { ground: ground.clone(), epoch: now.epoch.0 };
                 lines.send_to_edge(&edge, &ToEdge::Revocation(revocation));

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
-use writ_control_core::fleet::reconcile::missing;
+use writ_control_core::fleet::reconcile::missing_object_names;
 use writ_control_core::{
     ActorName, Command, ControlState, EventHash, FleetNode, HeldConfigVersion, NodeDrain, NodeKind,
     fleet, restore,
@@ -283,7 +283,7 @@ impl Subscription {
         else {
             return;
         };
-        let missing = missing(&state, &known);
+        let missing = missing_object_names(&state, &known);
         // Only the first node reports what is missing: a later one may hold items that have since
         // been removed.
         if !self.advance_epoch_past(ahead, Some(known)).await || missing.is_empty() {
@@ -448,7 +448,7 @@ impl Subscription {
     /// Sends the node any updates that it does not have yet.
     async fn push_updates(&mut self) -> Option<()> {
         let state = self.leader.state();
-        let held_by_it = |node: &FleetNode| node.is_held_by(&self.subscriber.key);
+        let held_by_it = |node: &FleetNode| node.is_bound_to_key(&self.subscriber.key);
         if !state.nodes.get(&self.subscriber.name).is_some_and(held_by_it) {
             let refused = not_enrolled_error(&state, &self.subscriber.name, &self.subscriber.key);
             let _ = self.sender.send(Err(refused)).await;

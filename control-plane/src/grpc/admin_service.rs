@@ -496,7 +496,8 @@ impl AdminService for AdminRpcs {
         let name: DatabaseName = parse_id("database", &request.into_inner().database)?;
         let state = self.leader.state();
         let (key, _) = state.find_database(&name).map_err(|refusal| to_status(&refusal.into()))?;
-        let known = state.classifications.get(key).map(|c| c.with_trust()).unwrap_or_default();
+        let known =
+            state.classifications.get(key).map(|c| c.with_untrusted_flags()).unwrap_or_default();
         let columns = known.iter().map(|(column, untrusted)| v1::ColumnClassification {
             untrusted: *untrusted,
             ..column.into()

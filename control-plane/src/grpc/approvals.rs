@@ -148,7 +148,7 @@ impl AdminHandler {
             .await
             .map_err(|e| to_status(&e))?;
         // A retried call gets the events of its first attempt, which had another id.
-        let id = outcome.events.iter().find_map(Event::approval).map(ToString::to_string);
+        let id = outcome.events.iter().find_map(Event::approval_id).map(ToString::to_string);
         self.approval_details(caller, &id.unwrap_or_default())
     }
 
@@ -201,8 +201,8 @@ impl AdminHandler {
         let is_open = approval.status == ApprovalStatus::Pending && !confirms;
         let refusal = is_open.then(check).flatten();
         let at = self.leader.log_time();
-        let step =
-            is_open.then(|| state.open_step(&request, &state.standing_approvers(approval, at)));
+        let step = is_open
+            .then(|| state.first_incomplete_step(&request, &state.valid_approvers(approval, at)));
         let replaced = state.replaced_templates(approval).next().filter(|_| is_open);
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
@@ -214,8 +214,8 @@ impl AdminHandler {
                 .map(|(_, step)| to_strings(&step.approvers))
                 .unwrap_or_default(),
             access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
-            summary: summary::sentence(&request) + &replacing.unwrap_or_default(),
-            consequence: summary::consequence(&request),
+            summary: summary::describe_request(&request) + &replacing.unwrap_or_default(),
+            consequence: summary::describe_effect(&request),
             link: self
                 .notifier
                 .console_url

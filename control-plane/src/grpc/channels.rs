@@ -172,7 +172,7 @@ impl AdminHandler {
         let cursor = state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?;
         let (now, summary) =
             (self.leader.now(), format!("{} is testing the channel {name}", caller.id()));
-        let message = Notification::test(self.ids.new_id("msg", now), now, summary);
+        let message = Notification::test_message(self.ids.new_id("msg", now), now, summary);
         // `Unavailable` would make the client repeat the request.
         let failed =
             |problem| Status::aborted(format!("the test message was not delivered: {problem}"));

@@ -135,7 +135,7 @@ impl ClusterService for ClusterHandler {
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
         let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
-        let hash = EventHash::of(join_token.as_bytes());
+        let hash = EventHash::digest(join_token.as_bytes());
         let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
         self.leader.submit(ActorName::System, command).await.map_err(|e| to_status(&e))?;
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
@@ -162,7 +162,7 @@ impl ClusterService for ClusterHandler {
             self.leader.record_anonymous_refusal(command, &error.to_string()).await;
         }
         let (workload, join_token) = (verified?, self.keys.derive_secret("writ-join", &self.ids));
-        let hash = EventHash::of(join_token.as_bytes());
+        let hash = EventHash::digest(join_token.as_bytes());
         // A join that is in progress finishes first, so that its node is among the members.
         let _turn = self.membership_lock.lock().await;
         let members = self.leader.cluster_view().borrow().nodes.keys().copied().collect();
@@ -176,7 +176,7 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterReply>, Status> {
         let v1::JoinClusterRequest { join_token, address, recipient } = request.into_inner();
-        let hash = EventHash::of(join_token.trim().as_bytes());
+        let hash = EventHash::digest(join_token.trim().as_bytes());
         let nodes = self.leader.cluster_view().borrow().nodes.clone();
         let above = nodes.keys().last().copied().unwrap_or(self.identity.id);
         let join = || {

@@ -53,12 +53,12 @@ impl AdminHandler {
             members: members.collect(),
             last_event_in_lake: recorded,
             lake_problem: unrecorded,
-            diverged: if restore::is_undeclared(&state) {
+            diverged: if restore::awaits_declaration(&state) {
                 restore::UNDECLARED.to_owned()
             } else {
                 state.log.diverged.clone().unwrap_or_default()
             },
-            restore_undeclared: restore::is_undeclared(&state),
+            restore_undeclared: restore::awaits_declaration(&state),
             administrators: state.available_administrators(self.leader.log_time()).count() as u64,
             level: state.log.level,
             now_micros: self.leader.now().0,

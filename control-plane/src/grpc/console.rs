@@ -73,7 +73,7 @@ impl AdminHandler {
         let (code, token) = (self.ids.new_secret("link"), Secret::new(token.to_owned()));
         let expires_at = now.plus(LINK_VALID).min(token_expires_at);
         let link = PendingLink { user, token, token_expires_at, expires_at, oauth_binding };
-        pending.insert(EventHash::of(code.as_bytes()), link);
+        pending.insert(EventHash::digest(code.as_bytes()), link);
         Ok((code, expires_at))
     }
 
@@ -82,7 +82,7 @@ impl AdminHandler {
         request: &v1::RedeemConsoleLinkRequest,
     ) -> Result<v1::LogInReply, Status> {
         self.verify_console_proof(&request.console)?;
-        let link = self.links.pending.lock().remove(&EventHash::of(request.code.as_bytes()));
+        let link = self.links.pending.lock().remove(&EventHash::digest(request.code.as_bytes()));
         let link = link.filter(|link| link.oauth_binding == request.oauth_binding);
         let link = link.filter(|link| link.expires_at > self.leader.now()).ok_or_else(|| {
             Status::permission_denied(

@@ -144,13 +144,13 @@ impl EdgeHandler {
     /// Node certificates are also server certificates, so a node with such a name could impersonate
     /// the control plane to browsers, which do not check roles.
     fn is_own_host_name(&self, host_name: &str) -> bool {
-        let ours = |own: &String| host_names::canonical(own) == host_name;
+        let ours = |own: &String| host_names::canonicalize(own) == host_name;
         !host_names::is_loopback(host_name) && self.own_host_names.iter().any(ours)
     }
 
     /// Validates the host names that a node requests and returns them in canonical form.
     fn validate_host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
-        let names = host_names::checked(asked).map_err(|refusal| invalid(&refusal))?;
+        let names = host_names::validate(asked).map_err(|refusal| invalid(&refusal))?;
         match names.iter().find(|name| self.is_own_host_name(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
@@ -167,7 +167,7 @@ impl EdgeHandler {
         key: &str,
     ) -> Result<ApprovalId, Status> {
         let id: ApprovalId = parse_id("id", text)?;
-        match self.leader.state().seat(name, key, Some(&id)) {
+        match self.leader.state().find_waiter(name, key, Some(&id)) {
             Some((approval, _)) => Ok(approval.id.clone()),
             None => Err(Status::not_found(format!("{name} has no approval {id}"))),
         }
@@ -183,7 +183,7 @@ impl EdgeService for EdgeHandler {
         let v1::EnrollRequest { join_token, csr_pem, kind, name, environment, host_names } =
             request.into_inner();
         let now = self.leader.now();
-        let token_hash = EventHash::of(join_token.as_bytes());
+        let token_hash = EventHash::digest(join_token.as_bytes());
         // Check the token before doing any work for an unauthenticated caller.
         self.leader
             .state()
@@ -225,7 +225,7 @@ impl EdgeService for EdgeHandler {
         let now = self.leader.now();
         let subject = CertificateSubject::Node(node.kind, name.clone());
         // Earlier versions stored host names without canonicalizing them.
-        let kept = node.host_names.iter().map(|name| host_names::canonical(name));
+        let kept = node.host_names.iter().map(|name| host_names::canonicalize(name));
         let host_names: Vec<String> = kept.filter(|name| !self.is_own_host_name(name)).collect();
         let keys = self.keys.get();
         let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
@@ -290,11 +290,12 @@ impl EdgeService for EdgeHandler {
         };
         self.submit(name.clone(), command).await?;
         let state = self.leader.state();
-        let seated = state.seat(&name, &request.idempotency_key, None).map(|(of, _)| of);
-        let approval =
-            seated.or_else(|| state.same_change(self.leader.log_time(), &request)).ok_or_else(
-                || Status::internal("the approval request was not found after it was submitted"),
-            )?;
+        let seated = state.find_waiter(&name, &request.idempotency_key, None).map(|(of, _)| of);
+        let approval = seated
+            .or_else(|| state.find_duplicate_change(self.leader.log_time(), &request))
+            .ok_or_else(|| {
+                Status::internal("the approval request was not found after it was submitted")
+            })?;
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
@@ -339,7 +340,7 @@ impl EdgeService for EdgeHandler {
         self.submit(name, command).await?;
         let state = self.leader.state();
         let approval = state.approvals.get(&id);
-        let approvers = approval.map(|a| state.standing_approvers(a, self.leader.log_time()));
+        let approvers = approval.map(|a| state.valid_approvers(a, self.leader.log_time()));
         let approvers = approvers.into_iter().flatten().map(ToString::to_string);
         Ok(Response::new(v1::UseGrantReply { approvers: approvers.collect() }))
     }

@@ -27,7 +27,7 @@ impl AdminHandler {
         let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let command = FleetCommand::IssueJoinToken {
-            hash: EventHash::of(join_token.as_bytes()),
+            hash: EventHash::digest(join_token.as_bytes()),
             kind: convert::parse_node_kind(kind)?,
             environment: convert::parse_environment(&environment)?,
             expires_at,

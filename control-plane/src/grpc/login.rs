@@ -33,7 +33,7 @@ impl AdminHandler {
             _ => Some(auth::caller(&request)?),
         };
         let invitation = self.keys.derive_secret("writ-invitation", &self.ids);
-        let hash = EventHash::of(invitation.as_bytes());
+        let hash = EventHash::digest(invitation.as_bytes());
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
         let expires_at = self.leader.log_time().plus(valid);
         let command = Command::Identity(identity::IdentityCommand::Invite {
@@ -60,7 +60,7 @@ impl AdminHandler {
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
         let v1::UseInvitationRequest { invitation, public_key } = request;
-        let hash = EventHash::of(invitation.trim().as_bytes());
+        let hash = EventHash::digest(invitation.trim().as_bytes());
         let state = self.leader.state();
         let known = state.credentials.invitations.get(&hash);
         let principal = known.map(|known| known.principal.clone()).ok_or_else(|| {

@@ -36,7 +36,7 @@ impl SessionVisibility {
 
 fn session_visibility(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
     let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for database in state.databases.values().filter(|it| state.answers_for(who, it)) {
+    for database in state.databases.values().filter(|it| state.is_admin_or_owner(who, it)) {
         own.entry(database.environment.clone()).or_default().push(database.name.to_string());
     }
     SessionVisibility { sees_all: state.is_member(who, &APPROVAL_READERS), owned_databases: own }

@@ -26,7 +26,7 @@ impl AdminHandler {
         let (state, now) = (self.leader.state(), self.leader.now());
         let all = state.is_member(reader, &READERS);
         let is_seen = |given: &&OutstandingToken| {
-            given.token.expires_at > now && (all || state.answers_for_token(reader, given))
+            given.token.expires_at > now && (all || state.can_manage_token(reader, given))
         };
         let wire = |given: &OutstandingToken| {
             let OutstandingToken { token, by, at } = given;

@@ -92,7 +92,8 @@ pub(crate) fn stream_waiter_status(
         let mut sent: Option<(ApprovalId, ApprovalStatus, usize)> = None;
         loop {
             let now = Arc::clone(&state.borrow_and_update());
-            let Some((approval, seat)) = now.seat(&place.edge, &place.key, Some(&place.id)) else {
+            let Some((approval, seat)) = now.find_waiter(&place.edge, &place.key, Some(&place.id))
+            else {
                 return;
             };
             let mark = (approval.id.clone(), seat.status, count_responses(approval));

@@ -10,8 +10,8 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::{
-    ActorName, Command, ControlState, Event, EventEnvelope, Refusal, Submission, decide, identity,
-    seal,
+    ActorName, Command, ControlState, Event, EventEnvelope, Refusal, Submission, chain_events,
+    decide, identity,
 };
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
@@ -136,7 +136,7 @@ fn decide_one(
     let events = decide(head, &waiting.submission, &check)?;
     let sealed = match events.is_empty() {
         true => Vec::new(),
-        false => seal(head, &waiting.submission, events.clone())?,
+        false => chain_events(head, &waiting.submission, events.clone())?,
     };
     if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
         known_to_all.check_level_raise(*level, &waiting.submission.command)?;
@@ -209,7 +209,7 @@ fn decide_batch(
         }
         let answer =
             decide_one(&decided.head, &next, known_to_all).map(|(outcome, events, head)| {
-                bytes += events.iter().map(|event| event.stored().len()).sum::<usize>();
+                bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
                 // A client may retry much later, when a command that changed nothing would change something.
                 let request =
                     request.filter(|it| !events.is_empty() || idempotency_scope(it).is_some());

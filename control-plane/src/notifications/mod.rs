@@ -180,7 +180,7 @@ impl Notifier {
             }
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
-                let message = Notification::of(&state, envelope);
+                let message = Notification::from_event(&state, envelope);
                 if let Some(message) = message.filter(|message| channel.filter.matches(message)) {
                     self.deliver_with_retry(channel, &message).await;
                     has_sent = true;

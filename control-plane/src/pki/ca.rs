@@ -114,7 +114,7 @@ impl SigningRequest {
     /// issued certificate.
     #[must_use]
     pub fn key_digest(&self) -> EventHash {
-        EventHash::of(self.0.public_key.der_bytes())
+        EventHash::digest(self.0.public_key.der_bytes())
     }
 }
 

@@ -144,7 +144,7 @@ impl KeysInUse {
 impl KeyGeneration {
     /// Returns the SHA-256 of the CA certificate.
     pub(crate) fn ca_digest(&self) -> EventHash {
-        EventHash::of(self.ca.der())
+        EventHash::digest(self.ca.der())
     }
 
     /// Generates the generation that follows this one, in its storage format.

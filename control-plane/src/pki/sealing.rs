@@ -128,7 +128,7 @@ impl PasswordSealer {
             }
             keys
         };
-        let here = all.list.iter().filter(|password| password.is_for(environment));
+        let here = all.list.iter().filter(|password| password.is_for_environment(environment));
         PasswordVerifiers { salt: all.salt.0, keys: here.filter_map(open).collect() }
     }
 }

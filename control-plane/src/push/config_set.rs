@@ -141,7 +141,7 @@ impl ConfigSet {
         let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
         let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
         let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
-        let ended = state.ended_since(&self.state).cloned().collect();
+        let ended = state.principals_revoked_since(&self.state).cloned().collect();
         let step = ConfigSetDelta { from: self.version, changed, revoked_principals: ended };
         let mut steps: Vec<Arc<ConfigSetDelta>> =
             self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
@@ -260,7 +260,7 @@ struct ResourceEncoder<'a> {
 impl ResourceEncoder<'_> {
     fn put(&mut self, key: String, kind: Kind) {
         let bytes = Bytes::from(v1::Resource { kind: Some(kind) }.encode_to_vec());
-        let digest = EventHash::of(&bytes).0;
+        let digest = EventHash::digest(&bytes).0;
         self.resources.insert(key.into(), EncodedResource { bytes, digest });
     }
 
@@ -301,7 +301,7 @@ fn encode_resources(
             |principal| Kind::Principal(principal.into()),
         );
     }
-    let mut config = state.small_config(environment);
+    let mut config = state.base_config(environment);
     if let Some(environment) = environment {
         for (database_key, name, columns) in state.classifications_of(environment) {
             let key = format!("classification/{name}");
@@ -317,7 +317,8 @@ fn encode_resources(
             );
         }
         let vault = &keys.get().password_sealer;
-        let here = |known: &ServicePasswords| known.list.iter().any(|p| p.is_for(environment));
+        let here =
+            |known: &ServicePasswords| known.list.iter().any(|p| p.is_for_environment(environment));
         let with = state.passwords.iter().filter(|(_, known)| here(known));
         config.passwords = with
             .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))

@@ -67,19 +67,19 @@ impl ConfigFeed {
     /// be notified. A vote or another node's certificate renewal does not notify them.
     fn refresh(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
         let mut is_news = false;
-        if !self.nodes.is_same(&state.nodes) {
+        if !self.nodes.ptr_eq(&state.nodes) {
             is_news |= !published_nodes(&self.nodes, environment)
                 .eq(published_nodes(&state.nodes, environment));
-            let told = ControlState::peers(&self.nodes, environment);
-            self.outdated |= !told.eq(ControlState::peers(&state.nodes, environment));
+            let told = ControlState::allowed_peers(&self.nodes, environment);
+            self.outdated |= !told.eq(ControlState::allowed_peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
-        if !self.departures.is_same(&state.departures) {
-            self.outdated |= ControlState::told_departures(&self.departures)
-                != ControlState::told_departures(&state.departures);
+        if !self.departures.ptr_eq(&state.departures) {
+            self.outdated |= ControlState::recent_departures(&self.departures)
+                != ControlState::recent_departures(&state.departures);
             self.departures = state.departures.clone();
         }
-        if !self.approvals.is_same(&state.approvals) {
+        if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
                 let changes = convert_approvals::wire_approved_changes(state, environment);
                 if *self.changes != changes {
@@ -93,10 +93,10 @@ impl ConfigFeed {
     }
 
     fn replace_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
-        let named = ControlState::peers(&set.state().nodes, environment);
-        self.outdated = !named.eq(ControlState::peers(&self.nodes, environment))
-            || ControlState::told_departures(&set.state().departures)
-                != ControlState::told_departures(&self.departures);
+        let named = ControlState::allowed_peers(&set.state().nodes, environment);
+        self.outdated = !named.eq(ControlState::allowed_peers(&self.nodes, environment))
+            || ControlState::recent_departures(&set.state().departures)
+                != ControlState::recent_departures(&self.departures);
         (self.set, self.is_idle) = (Some(set), false);
     }
 
@@ -240,7 +240,7 @@ impl ConfigPublisher {
 fn has_scim_changes(before: &ControlState, now: &ControlState) -> bool {
     now.credentials.federation.providers.iter().any(|(name, provider)| {
         let then = before.credentials.federation.providers.get(name);
-        then.is_some_and(|then| !then.directory.is_same(&provider.directory))
+        then.is_some_and(|then| !then.directory.ptr_eq(&provider.directory))
     })
 }
 

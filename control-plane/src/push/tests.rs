@@ -3,8 +3,8 @@
 
 use tempfile::TempDir;
 use writ_control_core::{
-    ActorName, Command, EventHash, NodeKind, Submission, databases, decide, fleet, identity,
-    policy, seal,
+    ActorName, Command, EventHash, NodeKind, Submission, chain_events, databases, decide, fleet,
+    identity, policy,
 };
 use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
 use writ_model::{DurationMs, Principal, Timestamp};
@@ -66,7 +66,7 @@ impl World {
     fn run(&mut self, actor: ActorName, command: Command) {
         let submission = Submission { actor, at: NOW, command };
         let events = decide(&self.state, &submission, &|_| Ok(())).expect("decided");
-        for envelope in seal(&self.state, &submission, events).expect("sealed") {
+        for envelope in chain_events(&self.state, &submission, events).expect("sealed") {
             self.state.apply(&envelope).expect("applied");
         }
     }
@@ -88,7 +88,7 @@ impl World {
     }
 
     fn enroll(&mut self, name: &str) {
-        let (hash, environment) = (EventHash::of(name.as_bytes()), Some(prod()));
+        let (hash, environment) = (EventHash::digest(name.as_bytes()), Some(prod()));
         let expires_at = NOW.plus(DurationMs(1_000));
         let kind = NodeKind::Edge;
         self.run_as_admin(Command::Fleet(fleet::FleetCommand::IssueJoinToken {
@@ -213,7 +213,7 @@ fn feed_notifies_nodes_only_of_changes_that_affect_them() {
     assert!(!feed.refresh(&world.state, Some(&prod)) && !feed.is_outdated(&world.state));
     let mut look =
         |world: &World| (feed.refresh(&world.state, Some(&prod)), feed.is_outdated(&world.state));
-    let key = EventHash::of(b"edge-2");
+    let key = EventHash::digest(b"edge-2");
     let certificate_expires_at = NOW.plus(DurationMs(99_000));
     let edge = ActorName::Node("edge-2".parse().expect("id"));
     world.run(edge, Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at, key }));

@@ -62,7 +62,7 @@ impl StateCheckpoint {
         if header.format != STATE_FORMAT {
             return Err(corruption_error("the file was written by another version"));
         }
-        if header.digest != EventHash::of(state) {
+        if header.digest != EventHash::digest(state) {
             return Err(corruption_error("the file's digest does not match"));
         }
         Ok(serde_json::from_slice(state)?)
@@ -75,7 +75,8 @@ impl StateCheckpoint {
 
     fn write(&self, state: &ControlState) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
-        let header = StateCheckpointHeader { format: STATE_FORMAT, digest: EventHash::of(&text) };
+        let header =
+            StateCheckpointHeader { format: STATE_FORMAT, digest: EventHash::digest(&text) };
         let mut file =
             PendingFile::create(atomic_file::directory_of(&self.path), FileAccess::Private)?;
         serde_json::to_writer(&mut file, &header)?;

@@ -307,7 +307,7 @@ impl RaftStore {
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {
             let links = ChainLinks::read(&row?.1).map_err(io::Error::other)?;
-            links.follow(&before).map_err(io::Error::other)
+            links.check_follows(&before).map_err(io::Error::other)
         })
     }
 
@@ -317,7 +317,7 @@ impl RaftStore {
         envelope: &EventEnvelope,
     ) -> io::Result<()> {
         let key = envelope.seq.0.to_be_bytes();
-        batch.put_cf(self.column_family(EVENTS)?, key, envelope.stored());
+        batch.put_cf(self.column_family(EVENTS)?, key, envelope.stored_json());
         Ok(())
     }
 
@@ -351,7 +351,7 @@ impl RaftStore {
         let mut batch = WriteBatch::default();
         let last = events.iter().try_fold(last, |last, text| {
             let links = ChainLinks::read(text.as_bytes()).map_err(io::Error::other)?;
-            let links = links.follow(&last).map_err(io::Error::other)?;
+            let links = links.check_follows(&last).map_err(io::Error::other)?;
             batch.put_cf(self.column_family(EVENTS)?, links.seq().0.to_be_bytes(), text);
             Ok::<_, io::Error>(links)
         })?;

@@ -10,7 +10,7 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use writ_control_core::{
     ActorName, Command, ControlState, Event, EventEnvelope, EventHash, LEVEL, LogStatus,
-    Submission, approvals, cluster, identity, seal,
+    Submission, approvals, chain_events, cluster, identity,
 };
 use writ_model::config::{PolicyFile, TokenKey};
 use writ_model::{EventSeq, Principal, Timestamp};
@@ -208,7 +208,7 @@ fn add_group_batch(state: &ControlState, name: &str) -> EventBatch {
         at: Timestamp(1),
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue), // only who and when are used
     };
-    let events = seal(state, &submission, vec![event]).expect("sealed");
+    let events = chain_events(state, &submission, vec![event]).expect("sealed");
     EventBatch { after: state.last, events, answered: Vec::new() }
 }
 
@@ -272,7 +272,7 @@ async fn event_pages_are_limited_by_bytes() {
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     let events = (0..6).map(|n| files(&n.to_string())).collect();
-    let sealed = seal(&ControlState::default(), &submission, events).expect("sealed");
+    let sealed = chain_events(&ControlState::default(), &submission, events).expect("sealed");
     let mut write = rocksdb::WriteBatch::default();
     for envelope in &sealed {
         store.put_event(&mut write, envelope).expect("put");
@@ -297,8 +297,8 @@ async fn log_with_a_newer_level_fails_to_open_and_names_the_required_version() {
     };
     let raised = |level| Event::LevelRaised { level, needs: "7.1".to_owned() };
     let open = |level| {
-        let sealed =
-            seal(&ControlState::default(), &submission, vec![raised(level)]).expect("sealed");
+        let sealed = chain_events(&ControlState::default(), &submission, vec![raised(level)])
+            .expect("sealed");
         let mut write = rocksdb::WriteBatch::default();
         store.put_event(&mut write, &sealed[0]).expect("put");
         store.write(write).expect("written");
@@ -382,7 +382,7 @@ async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
     let first = Command::Bootstrap { cluster: "c".into(), admin, token_key };
     leader.submit(ActorName::System, first).await.expect("begun");
     let invite = |name: &str| {
-        let (hash, expires_at) = (EventHash::of(name.as_bytes()), leader.now());
+        let (hash, expires_at) = (EventHash::digest(name.as_bytes()), leader.now());
         let invite = cluster::ClusterCommand::InviteNode { hash, expires_at };
         leader.submit(ActorName::System, Command::Cluster(invite))
     };
@@ -413,7 +413,8 @@ fn write_many_events(store: &RaftStore) -> EventSeq {
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     let event = Event::PrincipalEnabled { id: "user:dana".parse().expect("id") };
-    let sealed = seal(&ControlState::default(), &submission, vec![event; 10_001]).expect("sealed");
+    let sealed =
+        chain_events(&ControlState::default(), &submission, vec![event; 10_001]).expect("sealed");
     let mut write = rocksdb::WriteBatch::default();
     sealed.iter().for_each(|envelope| store.put_event(&mut write, envelope).expect("put"));
     store.write(write).expect("written");
@@ -466,7 +467,7 @@ async fn background_chain_verification_detects_a_tampered_event() {
     let end = write_many_events(&store);
     super::verify_hash_chain(Arc::clone(&store), end).await.expect("control: nobody touched it");
     let row = store.events(EventSeq(5_000), 1).expect("read").remove(0);
-    let altered = row.stored().replacen("user:dana", "user:dora", 1);
+    let altered = row.stored_json().replacen("user:dana", "user:dora", 1);
     let mut write = rocksdb::WriteBatch::default();
     let altered = EventEnvelope::read(&altered).expect("an event");
     store.put_event(&mut write, &altered).expect("put");

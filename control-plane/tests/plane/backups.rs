@@ -221,10 +221,10 @@ fn forge_event(last: &Record, epoch: u64) -> Record {
         at.0,
         epoch + 1
     );
-    let hash = EventHash::of(&[&event.hash[..], body.as_bytes()].concat());
+    let hash = EventHash::digest(&[&event.hash[..], body.as_bytes()].concat());
     let recorded =
         RecordedEvent { seq: EventSeq(seq), at, actor: "system", payload_json: payload, hash };
-    let stored = recorded.stored(Epoch(epoch), EventHash(event.hash));
+    let stored = recorded.rebuild_stored_json(Epoch(epoch), EventHash(event.hash));
     assert!(stored.is_some(), "control: it follows");
     let event = ControlEvent {
         event_seq: seq,

@@ -154,7 +154,7 @@ async fn trusting_a_client_ca_requires_a_second_administrator() {
         let logins = config.environment.as_ref().map(|environment| environment.logins.clone());
         logins.unwrap_or_default().certificates.map(|certificates| certificates.ca_pem)
     };
-    let digest = String::from(writ_control_core::EventHash::of(ca_pem.as_bytes()));
+    let digest = String::from(writ_control_core::EventHash::digest(ca_pem.as_bytes()));
     let sees_the_ca = async |client: &mut Admin| {
         let shown =
             client.show_approval(v1::ShowApprovalRequest { id: request_id(&waiting) }).await;

@@ -7,7 +7,7 @@ use writ_model::{
 };
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{APPROVAL_EXPIRES_MAX, has_room};
+use super::decide::{APPROVAL_EXPIRES_MAX, check_pending_limits};
 use super::validation::check_request;
 use crate::decide::CommandContext;
 use crate::event::{ActorName, Event, EventHash};
@@ -48,7 +48,7 @@ impl ControlState {
     pub fn access_basis(&self, user: &PrincipalId) -> BindingDigest {
         let groups = self.principals.get(user).map(|it| &it.groups);
         BindingDigest(
-            EventHash::of(&serde_json::to_vec(&(&self.policies, groups)).unwrap_or_default()).0,
+            EventHash::digest(&serde_json::to_vec(&(&self.policies, groups)).unwrap_or_default()).0,
         )
     }
 
@@ -73,17 +73,17 @@ impl Approval {
     }
 }
 
-pub(super) fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
+pub(super) fn parse_name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
     text.parse().map_err(|_| Refusal::Invalid(format!("{text} is not a valid name")))
 }
 
 /// Returns the terms of a request that administrators approve.
-pub(super) fn administrators_terms(
+pub(super) fn admin_approval_terms(
     state: &ControlState,
     author: &PrincipalId,
 ) -> Result<HoldTerms, Refusal> {
     Ok(HoldTerms {
-        approvers: vec![name(crate::GROUP_ADMINS)?],
+        approvers: vec![parse_name(crate::GROUP_ADMINS)?],
         // Any administrator may be behind an author that is not a person.
         quorum: if state.is_person(author) { 1 } else { 2 },
         step_up: state.rule_options.step_up,
@@ -116,9 +116,9 @@ pub(super) fn statementless_request(
         idempotency_key: id.to_string(),
         principal: user.clone(),
         on_behalf_of: Vec::new(),
-        session: name(EVERYWHERE)?,
-        environment: name(EVERYWHERE)?,
-        database: name(EVERYWHERE)?,
+        session: parse_name(EVERYWHERE)?,
+        environment: parse_name(EVERYWHERE)?,
+        database: parse_name(EVERYWHERE)?,
         database_owner: String::new(),
         client_address: String::new(),
         application_name: String::new(),
@@ -151,7 +151,7 @@ pub(super) fn statementless_request(
 }
 
 /// Decides a request for access.
-pub(super) fn request(
+pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     id: &ApprovalId,
@@ -176,7 +176,7 @@ pub(super) fn request(
         return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
     }
     let own = || state.approvals.values().filter(|it| it.request.principal == *who);
-    let edge = name(NO_EDGE)?;
+    let edge = parse_name(NO_EDGE)?;
     if !access.emergency {
         let is_same = |it: &&Approval| {
             it.status == ApprovalStatus::Pending
@@ -192,13 +192,13 @@ pub(super) fn request(
                 "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
             )));
         }
-        has_room(state, (&edge, &request.environment), &user)?;
+        check_pending_limits(state, (&edge, &request.environment), &user)?;
     } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_MAX {
         return Err(Refusal::Conflict(format!(
             "{UNREVIEWED_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
         )));
     }
-    let started = access.emergency.then(|| started(id, &request, at)).flatten();
+    let started = access.emergency.then(|| grant_event(id, &request, at)).flatten();
     let expires_at = at.plus(if access.emergency { REVIEW_EXPIRES } else { request.expires });
     let requested = Event::ApprovalRequested {
         id: id.clone(),
@@ -222,20 +222,28 @@ pub(super) fn check_basis(state: &ControlState, request: &ApprovalRequest) -> Re
 }
 
 /// Returns the event that starts the access of a request, if it is a request for access.
-pub(super) fn started(id: &ApprovalId, request: &ApprovalRequest, at: Timestamp) -> Option<Event> {
+pub(super) fn grant_event(
+    id: &ApprovalId,
+    request: &ApprovalRequest,
+    at: Timestamp,
+) -> Option<Event> {
     let RequestedAccess { group, duration, emergency } = request.access.clone()?;
     let (id, request) = (request.principal.clone(), id.clone());
     Some(Event::AccessGranted { id, request, group, until: at.plus(duration), emergency })
 }
 
 /// Returns the event that ends the access of `approval` early, if it has not ended yet.
-pub(super) fn ended(state: &ControlState, approval: &Approval, at: Timestamp) -> Option<Event> {
+pub(super) fn early_end_event(
+    state: &ControlState,
+    approval: &Approval,
+    at: Timestamp,
+) -> Option<Event> {
     state
         .membership(approval, at)
-        .map(|membership| revoked(&approval.request.principal, membership))
+        .map(|membership| revocation_event(&approval.request.principal, membership))
 }
 
-pub(crate) fn revoked(user: &PrincipalId, membership: &TemporaryMembership) -> Event {
+pub(crate) fn revocation_event(user: &PrincipalId, membership: &TemporaryMembership) -> Event {
     let TemporaryMembership { request, group, until: _ } = membership.clone();
     Event::AccessRevoked { id: user.clone(), request, group }
 }

@@ -263,7 +263,7 @@ pub struct Approval {
 impl Approval {
     /// Returns the sessions whose statements are still running under this approval, as reported by
     /// their edges.
-    pub fn running(&self) -> impl Iterator<Item = &Waiter> {
+    pub fn running_sessions(&self) -> impl Iterator<Item = &Waiter> {
         self.seats.iter().filter(|seat| seat.runs)
     }
 }

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
-use super::access::{NO_EDGE, administrators_terms, name, statementless_request};
+use super::access::{NO_EDGE, admin_approval_terms, parse_name, statementless_request};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::has_room;
-use super::summary::list_first;
+use super::decide::check_pending_limits;
+use super::summary::format_first_names;
 use super::validation::check_request;
 use crate::command::{Command, Submission};
 use crate::decide::CommandContext;
-use crate::decide::decide_part;
+use crate::decide::decide_ungated;
 use crate::event::{ActorName, Event};
 use crate::gate::{self, UnapprovedChange};
 use crate::refusal::Refusal;
@@ -83,13 +83,13 @@ impl ControlState {
 }
 
 /// Checks that `command` still makes the change that `voted` approves. After the last vote, returns the change's events.
-pub(crate) fn apply(
+pub(crate) fn decide_approved_change(
     state: &ControlState,
     at: Timestamp,
     voted: &[Event],
     command: &Command,
 ) -> Result<Vec<Event>, Refusal> {
-    let approval = voted.iter().find_map(|it| state.approvals.get(it.approval()?));
+    let approval = voted.iter().find_map(|it| state.approvals.get(it.approval_id()?));
     let found = approval.and_then(|it| Some((it, it.request.config.as_ref()?)));
     let (Approval { id, request, requested_at, .. }, change) = found
         .ok_or_else(|| Refusal::Invalid("the vote is not on a configuration change".to_owned()))?;
@@ -107,24 +107,24 @@ pub(crate) fn apply(
     };
     // The policy was compiled when it was requested.
     let events =
-        decide_part(state, &submission, &|_| Ok(())).map_err(|it| outdated(it.to_string()))?;
-    let needed = gate::describe(state, &submission, &events)?;
+        decide_ungated(state, &submission, &|_| Ok(())).map_err(|it| outdated(it.to_string()))?;
+    let needed = gate::describe_change(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
         return Err(outdated(format!(
             "its objects have changed since it was requested ({})",
-            list_first(change.actions.clone(), 3)
+            format_first_names(change.actions.clone(), 3)
         )));
     }
     let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
     Ok(if is_granted && change.applies_on_approval() {
-        used(state, at, (id, &needed), events)
+        with_grant_use(state, at, (id, &needed), events)
     } else {
         Vec::new()
     })
 }
 
 /// Returns `events` with the use of the granted request for `needed`. Fails if there is none.
-pub(crate) fn collect(
+pub(crate) fn consume_grant(
     state: &ControlState,
     at: Timestamp,
     needed: UnapprovedChange,
@@ -133,15 +133,15 @@ pub(crate) fn collect(
     let covers = |it: &&Approval| {
         it.request.binding_digest == needed.digest
             && it.status == ApprovalStatus::Granted
-            && state.open_step(&it.request, &state.standing_approvers(it, at)).is_none()
+            && state.first_incomplete_step(&it.request, &state.valid_approvers(it, at)).is_none()
     };
     let Some(Approval { id, .. }) = state.open_changes(at).find(covers) else {
         return Err(Refusal::NeedsApproval(Box::new(needed)));
     };
-    Ok(used(state, at, (id, &needed), events))
+    Ok(with_grant_use(state, at, (id, &needed), events))
 }
 
-fn used(
+fn with_grant_use(
     state: &ControlState,
     at: Timestamp,
     (id, needed): (&ApprovalId, &UnapprovedChange),
@@ -167,7 +167,7 @@ fn used(
 }
 
 /// Decides a request for a change that the gate has just refused to the same actor.
-pub(super) fn request(
+pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     id: &ApprovalId,
@@ -182,15 +182,18 @@ pub(super) fn request(
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
-    let terms = writ_model::HoldTerms { step_up: *step_up, ..administrators_terms(state, author)? };
+    let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_approval_terms(state, author)? };
     let request = Box::new(ApprovalRequest {
-        reason: list_first(change.actions.clone(), 1).chars().take(REASON_CHARS_MAX).collect(),
+        reason: format_first_names(change.actions.clone(), 1)
+            .chars()
+            .take(REASON_CHARS_MAX)
+            .collect(),
         config: Some(Box::new(change.clone())),
-        ..statementless_request(state, (id, author), (name(RULE)?, terms), *digest)?
+        ..statementless_request(state, (id, author), (parse_name(RULE)?, terms), *digest)?
     });
     check_request(&request)?;
-    let edge = name(NO_EDGE)?;
-    has_room(state, (&edge, &request.environment), &state.actor(author)?)?;
+    let edge = parse_name(NO_EDGE)?;
+    check_pending_limits(state, (&edge, &request.environment), &state.actor(author)?)?;
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

@@ -6,9 +6,9 @@ use writ_model::config::resolve_delegated;
 use writ_model::{Actor, ApprovalId, DurationMs, PrincipalId, PrincipalKind, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{APPROVAL_EXPIRES_MAX, check_pending, find, grant};
+use super::decide::{APPROVAL_EXPIRES_MAX, check_pending, find_approval, grant_events};
 use super::step_up;
-use crate::decide::{CommandContext, short};
+use crate::decide::{CommandContext, check_length};
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -38,7 +38,7 @@ impl Approval {
 impl ControlState {
     /// Resolves the requester with its chain. Fails if one of them may not act, or if the request's
     /// delegation has ended or has other terms.
-    pub(super) fn requester(
+    pub(super) fn resolve_requester(
         &self,
         request: &ApprovalRequest,
         at: Timestamp,
@@ -77,7 +77,7 @@ pub(super) fn confirm(
     id: &ApprovalId,
     authenticated_at: Option<Timestamp>,
 ) -> Result<Vec<Event>, Refusal> {
-    let approval = find(state, id)?;
+    let approval = find_approval(state, id)?;
     let Some(person) = approval.request.confirmer() else {
         return Err(Refusal::Invalid(format!("{id} needs no confirmation")));
     };
@@ -88,14 +88,14 @@ pub(super) fn confirm(
         return Ok(Vec::new());
     }
     check_pending(approval, at)?;
-    state.requester(&approval.request, at)?;
-    step_up::check(approval, person, authenticated_at, at)?;
+    state.resolve_requester(&approval.request, at)?;
+    step_up::check_fresh_login(approval, person, authenticated_at, at)?;
     // The approvers get their full time, however long the person took.
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_EXPIRES_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
     let confirmed = Event::ApprovalConfirmed { id: id.clone(), expires_at };
     let granted =
-        if approval.request.quorum == 0 { grant(state, approval, at)? } else { Vec::new() };
+        if approval.request.quorum == 0 { grant_events(state, approval, at)? } else { Vec::new() };
     Ok([confirmed].into_iter().chain(granted).collect())
 }
 
@@ -105,7 +105,7 @@ pub(super) fn decline(
     (actor, at): CommandContext<'_>,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    short("the reason", reason)?;
+    check_length("the reason", reason)?;
     check_pending(approval, at)?;
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("declined by {actor}: {reason}");
@@ -113,7 +113,7 @@ pub(super) fn decline(
 }
 
 /// Applies an `ApprovalConfirmed` event.
-pub(crate) fn confirmed(
+pub(crate) fn apply_confirmed(
     state: &mut ControlState,
     at: Timestamp,
     id: &ApprovalId,

@@ -8,7 +8,7 @@ use writ_model::{
 };
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
-use super::eligibility::{generation, may_vote};
+use super::eligibility::{require_eligible_voter, token_generation};
 use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
@@ -16,7 +16,7 @@ use super::{
     ApprovalCommand, access, config_changes, confirmation, deployments, join, observe,
     pre_approval, step_up, templates,
 };
-use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
+use crate::decide::{CommandContext, check_length, require_edge, require_member, require_system};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL, MIGRATION_LEVEL};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
@@ -56,13 +56,13 @@ pub(crate) fn decide(
             request_approval(state, actor, at, id, request)
         }
         ApprovalCommand::RunOfChange { change, place, places_after, request } => {
-            let (edge, _) = serving(state, actor, request)?;
+            let (edge, _) = require_serving_edge(state, actor, request)?;
             check_request(request)?;
-            pre_approval::take_place(
+            pre_approval::claim_position(
                 state,
                 at,
                 edge,
-                &ChangePosition { change, number: *place, after: *places_after },
+                &ChangePosition { change, number: *place, following_count: *places_after },
                 request,
             )
         }
@@ -82,7 +82,8 @@ pub(crate) fn decide(
                 &ApprovingVote { id, reason, sessions, follow_up, authenticated_at },
             )
         }
-        ApprovalCommand::Vote { id, approve: false, reason, .. } => match find(state, id)? {
+        ApprovalCommand::Vote { id, approve: false, reason, .. } => match find_approval(state, id)?
+        {
             own if own.is_confirmer(actor) => confirmation::decline(own, (actor, at), reason),
             _ => deny(state, actor, at, id, reason),
         },
@@ -90,38 +91,40 @@ pub(crate) fn decide(
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
         ApprovalCommand::UseGrant { id, key, binding_digest, end_is_told } => {
-            let used = GrantUsage { id, key, binding_digest, end_is_told: *end_is_told };
+            let used = GrantUsage { id, key, binding_digest, reports_finish: *end_is_told };
             use_grant(state, actor, at, &used)
         }
-        ApprovalCommand::FinishApproval { id, key } => finish(state, actor, id.as_ref(), key),
+        ApprovalCommand::FinishApproval { id, key } => {
+            finish_statements(state, actor, id.as_ref(), key)
+        }
         ApprovalCommand::CancelApproval { id, key, reason } => {
             cancel(state, actor, id, key, reason)
         }
         ApprovalCommand::RevokeApproval { id, reason } => revoke(state, (actor, at), id, reason),
         ApprovalCommand::RequestAccess { id, request } => {
-            access::request(state, (actor, at), id, request)
+            access::decide_request(state, (actor, at), id, request)
         }
         ApprovalCommand::Deployment { id, command } => {
             deployments::decide(state, (actor, at), id, command)
         }
         ApprovalCommand::RequestChange { id, change } => {
-            config_changes::request(state, (actor, at), id, change)
+            config_changes::decide_request(state, (actor, at), id, change)
         }
         ApprovalCommand::ObserveService { id, service, duration, reason } => {
-            observe::request(state, (actor, at), (id, service), *duration, reason)
+            observe::decide_request(state, (actor, at), (id, service), *duration, reason)
         }
         ApprovalCommand::SuspendTemplate { id } => templates::suspend(state, actor, id),
-        ApprovalCommand::ExpireDue => needs_system(actor).map(|()| expire_due(state, at)),
+        ApprovalCommand::ExpireDue => require_system(actor).map(|()| expire_due(state, at)),
     }
 }
 
 /// Returns the calling edge, or an error unless it serves the request's environment.
-fn serving<'s, 'a>(
+fn require_serving_edge<'s, 'a>(
     state: &'s ControlState,
     actor: &'a ActorName,
     request: &ApprovalRequest,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
-    let (edge, node) = needs_edge(state, actor)?;
+    let (edge, node) = require_edge(state, actor)?;
     if node.environment.as_ref() == Some(&request.environment) && request.has_statement() {
         return Ok((edge, node));
     }
@@ -138,10 +141,10 @@ fn request_approval(
     id: &ApprovalId,
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
-    let (edge, _) = serving(state, actor, request)?;
-    let who = WaitingSession::of(edge, request);
-    if let Some((known, seat)) = state.seat(edge, &request.idempotency_key, None) {
-        if join::asks_for(&known.request, &seat.who, request) {
+    let (edge, _) = require_serving_edge(state, actor, request)?;
+    let who = WaitingSession::from_request(edge, request);
+    if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
+        if join::is_same_request(&known.request, &seat.who, request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -157,15 +160,15 @@ fn request_approval(
             database.name, database.environment
         )));
     }
-    let requester = state.requester(request, at)?;
+    let requester = state.resolve_requester(request, at)?;
     confirmation::check_confirmer(request, &requester)?;
-    if let Some(open) = join::open_for(state, at, &who, request) {
+    if let Some(open) = join::find_joinable(state, at, &who, request) {
         return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
     }
-    if state.same_change(at, request).is_some() {
+    if state.find_duplicate_change(at, request).is_some() {
         return Ok(Vec::new());
     }
-    has_room(state, (edge, &request.environment), &requester)?;
+    check_pending_limits(state, (edge, &request.environment), &requester)?;
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
@@ -196,7 +199,7 @@ fn request_approval(
 
 /// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
 /// else.
-pub(super) fn has_room(
+pub(super) fn check_pending_limits(
     state: &ControlState,
     (edge, environment): (&EdgeId, &EnvironmentName),
     requester: &Actor,
@@ -244,12 +247,12 @@ fn approve(
     at: Timestamp,
     ballot: &ApprovingVote<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) = open_vote(state, actor, at, ballot.id, ballot.reason)?;
-    step_up::check(approval, approver, ballot.authenticated_at, at)?;
+    let (approval, approver) = require_open_vote(state, actor, at, ballot.id, ballot.reason)?;
+    step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
     // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
     // request.
-    let seen = join::seen(approval, ballot.sessions)?;
-    let mut events = join::move_unseen(state, approval, seen, ballot.follow_up)?;
+    let seen = join::covered_session_count(approval, ballot.sessions)?;
+    let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
     let covered = seen.min(approval.seats.count(ApprovalStatus::Pending));
     let vote = Vote {
         approver: approver.clone(),
@@ -257,14 +260,14 @@ fn approve(
         reason: ballot.reason.to_owned(),
         at,
         sessions: u32::try_from(covered).ok(),
-        generation: generation(state, approver),
+        generation: token_generation(state, approver),
     };
     events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
-    let mut yes = state.standing_approvers(approval, at);
-    let before = state.open_step(&approval.request, &yes);
+    let mut yes = state.valid_approvers(approval, at);
+    let before = state.first_incomplete_step(&approval.request, &yes);
     yes.push(approver);
-    match state.open_step(&approval.request, &yes) {
-        None => events.extend(grant(state, approval, at)?),
+    match state.first_incomplete_step(&approval.request, &yes) {
+        None => events.extend(grant_events(state, approval, at)?),
         // The next approvers get their full time.
         Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
             let expires_at = approval
@@ -282,7 +285,7 @@ fn approve(
 }
 
 /// Returns the events that grant a request which has all of its votes.
-pub(super) fn grant(
+pub(super) fn grant_events(
     state: &ControlState,
     approval: &Approval,
     at: Timestamp,
@@ -297,13 +300,13 @@ pub(super) fn grant(
         _ if request.deployment.is_some() => writ_model::approval::deployment::DURATION_MAX,
         _ => GRANT_USABLE,
     };
-    let mut events = templates::replaced(state, approval);
+    let mut events = templates::end_replaced_versions(state, approval);
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
     // Emergency access has already started.
     if request.access.is_some() && !approval.awaits_review() {
         access::check_basis(state, request)?;
         observe::check_requester(state, request)?;
-        events.extend(access::started(id, request, at));
+        events.extend(access::grant_event(id, request, at));
     }
     Ok(events)
 }
@@ -315,14 +318,14 @@ fn deny(
     id: &ApprovalId,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) = open_vote(state, actor, at, id, reason)?;
+    let (approval, approver) = require_open_vote(state, actor, at, id, reason)?;
     let vote = Vote {
         approver: approver.clone(),
         approve: false,
         reason: reason.to_owned(),
         at,
         sessions: None,
-        generation: generation(state, approver),
+        generation: token_generation(state, approver),
     };
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("denied by {approver}: {reason}");
@@ -330,21 +333,21 @@ fn deny(
         Event::ApprovalVoted { id: id.clone(), vote },
         Event::ApprovalDenied { id: id.clone(), reason },
     ];
-    Ok(denied.into_iter().chain(access::ended(state, approval, at)).collect())
+    Ok(denied.into_iter().chain(access::early_end_event(state, approval, at)).collect())
 }
 
 /// Returns the approval and the voter, or an error unless the request is still open and `actor` may
 /// vote on it.
-fn open_vote<'s, 'a>(
+fn require_open_vote<'s, 'a>(
     state: &'s ControlState,
     actor: &'a ActorName,
     at: Timestamp,
     id: &ApprovalId,
     reason: &str,
 ) -> Result<(&'s Approval, &'a PrincipalId), Refusal> {
-    short("the reason", reason)?;
-    let approval = find(state, id)?;
-    let approver = may_vote(state, actor, at, approval)?;
+    check_length("the reason", reason)?;
+    let approval = find_approval(state, id)?;
+    let approver = require_eligible_voter(state, actor, at, approval)?;
     check_pending(approval, at)?;
     Ok((approval, approver))
 }
@@ -352,10 +355,10 @@ fn open_vote<'s, 'a>(
 pub(super) fn check_pending(approval: &Approval, at: Timestamp) -> Result<(), Refusal> {
     // C4: an overdue request takes no votes, even before its expiry is logged.
     if approval.status == ApprovalStatus::Pending && approval.expires_at <= at {
-        return Err(in_state(approval, ApprovalStatus::Expired));
+        return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
     if approval.status != ApprovalStatus::Pending {
-        return Err(in_state(approval, approval.status));
+        return Err(wrong_status_refusal(approval, approval.status));
     }
     Ok(())
 }
@@ -365,7 +368,7 @@ struct GrantUsage<'a> {
     id: &'a ApprovalId,
     key: &'a str,
     binding_digest: &'a BindingDigest,
-    end_is_told: bool,
+    reports_finish: bool,
 }
 
 fn use_grant(
@@ -374,15 +377,15 @@ fn use_grant(
     at: Timestamp,
     used: &GrantUsage<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let approval = find(state, used.id)?;
-    let seat = own(state, actor, approval, used.key)?;
+    let approval = find_approval(state, used.id)?;
+    let seat = require_own_waiter(state, actor, approval, used.key)?;
     // C4: a session's grant is used at most once, before it expires, and only for exactly what was
     // approved.
     if seat.status != ApprovalStatus::Granted {
-        return Err(in_state(approval, seat.status));
+        return Err(wrong_status_refusal(approval, seat.status));
     }
     if approval.expires_at <= at {
-        return Err(in_state(approval, ApprovalStatus::Expired));
+        return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
     if seat.who.binding_digest != *used.binding_digest {
         let why = "the statement, its session or the basis of the decision has changed";
@@ -390,13 +393,16 @@ fn use_grant(
     }
     if approval.request.ahead.is_some()
         && seat.who.place.is_none()
-        && (approval.request.template.is_some() || !approval.places_used().is_empty())
+        && (approval.request.template.is_some() || !approval.used_positions().is_empty())
     {
         let why = "the change is already running in another session";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
-    state.requester(&approval.request, at)?;
-    if state.open_step(&approval.request, &state.standing_approvers(approval, at)).is_some() {
+    state.resolve_requester(&approval.request, at)?;
+    if state
+        .first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
+        .is_some()
+    {
         let why = "one of its approvers is no longer eligible to approve it";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
@@ -404,30 +410,30 @@ fn use_grant(
         id: approval.id.clone(),
         binding_digest: *used.binding_digest,
         key: seat.who.idempotency_key.clone(),
-        end_is_told: used.end_is_told,
+        end_is_told: used.reports_finish,
     }])
 }
 
 /// Records that statements which ran under a grant at the calling edge have finished: one
 /// session's, or all of them if `id` is `None`.
-fn finish(
+fn finish_statements(
     state: &ControlState,
     actor: &ActorName,
     id: Option<&ApprovalId>,
     key: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (edge, _) = needs_edge(state, actor)?;
+    let (edge, _) = require_edge(state, actor)?;
     let finished = |approval: &Approval, seat: &Waiter| Event::ApprovalFinished {
         id: approval.id.clone(),
         key: seat.who.idempotency_key.clone(),
     };
     if let Some(id) = id {
-        let approval = find(state, id)?;
-        let seat = own(state, actor, approval, key)?;
+        let approval = find_approval(state, id)?;
+        let seat = require_own_waiter(state, actor, approval, key)?;
         return Ok(seat.runs.then(|| finished(approval, seat)).into_iter().collect());
     }
     let ran = |seat: &&Waiter| seat.runs && seat.who.edge == *edge;
-    let of = |a| Approval::running(a).filter(ran).map(move |seat| finished(a, seat));
+    let of = |a| Approval::running_sessions(a).filter(ran).map(move |seat| finished(a, seat));
     Ok(state.approvals.values().flat_map(of).collect())
 }
 
@@ -439,15 +445,15 @@ fn cancel(
     key: &str,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    short("the reason", reason)?;
-    let approval = find(state, id)?;
-    let seat = own(state, actor, approval, key)?;
+    check_length("the reason", reason)?;
+    let approval = find_approval(state, id)?;
+    let seat = require_own_waiter(state, actor, approval, key)?;
     if !seat.status.can_expire() {
         // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
     let (id, reason) = (id.clone(), reason.to_owned());
-    if approval.seats.active() > 1 || approval.seats.count(ApprovalStatus::Used) > 0 {
+    if approval.seats.active_count() > 1 || approval.seats.count(ApprovalStatus::Used) > 0 {
         let WaitingSession { edge, idempotency_key: key, .. } = seat.who.clone();
         return Ok(vec![Event::ApprovalLeft { id, edge, key, reason }]);
     }
@@ -460,8 +466,8 @@ fn revoke(
     id: &ApprovalId,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    short("the reason", reason)?;
-    let approval = find(state, id)?;
+    check_length("the reason", reason)?;
+    let approval = find_approval(state, id)?;
     let mut groups = approval.request.approver_groups();
     let is_change = approval.request.config.is_some();
     groups.push(GROUP_ADMINS);
@@ -472,21 +478,25 @@ fn revoke(
     let own = (approval.request.ahead.is_some() || !approval.request.has_statement())
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
-        needs(state, actor, &groups)?;
+        require_member(state, actor, &groups)?;
     }
     let is_applied = is_change && approval.status == ApprovalStatus::Used;
     if approval.status.is_final()
         || is_applied
         || (approval.run.is_some() && !approval.is_deploying())
     {
-        return Err(in_state(approval, approval.status));
+        return Err(wrong_status_refusal(approval, approval.status));
     }
     let reason = format!("revoked by {actor}: {reason}");
-    let stopped = deployments::ended(approval, &reason);
+    let stopped = deployments::end_events(approval, &reason);
     let revoked = Event::ApprovalRevoked { id: id.clone(), reason };
     // Ending emergency access does not replace its review.
     let revoked = Some(revoked).filter(|_| !approval.awaits_review());
-    Ok(revoked.into_iter().chain(access::ended(state, approval, at)).chain(stopped).collect())
+    Ok(revoked
+        .into_iter()
+        .chain(access::early_end_event(state, approval, at))
+        .chain(stopped)
+        .collect())
 }
 
 fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
@@ -494,7 +504,10 @@ fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
     due.map(|a| Event::ApprovalExpired { id: a.id.clone() }).collect()
 }
 
-pub(super) fn find<'s>(state: &'s ControlState, id: &ApprovalId) -> Result<&'s Approval, Refusal> {
+pub(super) fn find_approval<'s>(
+    state: &'s ControlState,
+    id: &ApprovalId,
+) -> Result<&'s Approval, Refusal> {
     state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
         what: "approval",
         name: id.to_string(),
@@ -504,20 +517,20 @@ pub(super) fn find<'s>(state: &'s ControlState, id: &ApprovalId) -> Result<&'s A
 
 /// Returns the approval's `Waiter` for `key`, or an error unless the session belongs to the calling
 /// edge.
-fn own<'s>(
+fn require_own_waiter<'s>(
     state: &ControlState,
     actor: &ActorName,
     approval: &'s Approval,
     key: &str,
 ) -> Result<&'s Waiter, Refusal> {
-    let (edge, _) = needs_edge(state, actor)?;
+    let (edge, _) = require_edge(state, actor)?;
     approval.seats.find(edge, key).ok_or_else(|| Refusal::Forbidden {
         actor: actor.to_string(),
         needs: format!("approval {}: an edge may act only for its own sessions in it", approval.id),
     })
 }
 
-fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
+fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
         _ if approval.request.deployment.is_some() => "`writ approvals show` has the details",
         ApprovalStatus::Used if approval.request.config.is_some() => "the change was made",

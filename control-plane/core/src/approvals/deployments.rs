@@ -14,12 +14,12 @@ use writ_model::{
     EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
 };
 
-use super::access::{NO_EDGE, check_basis, name, statementless_request};
+use super::access::{NO_EDGE, check_basis, parse_name, statementless_request};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{find, has_room};
-use super::validation::{at_most, check_request};
+use super::decide::{check_pending_limits, find_approval};
+use super::validation::{check_request, check_size};
 use crate::IssuedToken;
-use crate::decide::{CommandContext, needs_edge, needs_system, short};
+use crate::decide::{CommandContext, check_length, require_edge, require_system};
 use crate::event::{ActorName, Event};
 use crate::identity::delegations::IssuedDelegation;
 use crate::refusal::Refusal;
@@ -72,7 +72,7 @@ impl Approval {
     }
 
     /// Fails unless this is a deployment that `actor` requested with the run's secret.
-    pub fn check_run(&self, actor: &ActorName, run_key: &str) -> Result<(), Refusal> {
+    pub fn check_run_key(&self, actor: &ActorName, run_key: &str) -> Result<(), Refusal> {
         let ApprovalRequest { deployment, principal, idempotency_key, .. } = &self.request;
         if deployment.is_some()
             && *actor == ActorName::Principal(principal.clone())
@@ -87,7 +87,7 @@ impl Approval {
 impl ControlState {
     /// Returns the other deployment that is running in the database of `approval`.
     #[must_use]
-    pub fn deployment_before(&self, approval: &Approval) -> Option<&ApprovalId> {
+    pub fn blocking_deployment(&self, approval: &Approval) -> Option<&ApprovalId> {
         let ApprovalRequest { environment, database, .. } = &approval.request;
         let mut running =
             self.approvals.values().filter(|it| it.is_deploying() && it.id != approval.id);
@@ -97,10 +97,13 @@ impl ControlState {
     }
 }
 
-pub(super) fn check(deployment: &RequestedDeployment, reason: &str) -> Result<(), Refusal> {
+pub(super) fn validate_request(
+    deployment: &RequestedDeployment,
+    reason: &str,
+) -> Result<(), Refusal> {
     let RequestedDeployment { duration, allowance, command, commit, plan } = deployment;
-    short("the command", command)?;
-    short("the commit", commit)?;
+    check_length("the command", command)?;
+    check_length("the commit", commit)?;
     let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
     let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
         format!(
@@ -133,26 +136,32 @@ pub(super) fn decide(
     command: &DeploymentCommand,
 ) -> Result<Vec<Event>, Refusal> {
     match command {
-        DeploymentCommand::Request(permitted) => request(state, (actor, at), id, permitted),
+        DeploymentCommand::Request(permitted) => decide_request(state, (actor, at), id, permitted),
         DeploymentCommand::Start { run_key, login } => {
-            let approval = find(state, id)?;
-            approval.check_run(actor, run_key)?;
-            start(state, at, approval, login.clone())
+            let approval = find_approval(state, id)?;
+            approval.check_run_key(actor, run_key)?;
+            decide_start(state, at, approval, login.clone())
         }
         DeploymentCommand::End { run_key, reason } => {
-            let approval = find(state, id)?;
+            let approval = find_approval(state, id)?;
             run_key
                 .as_ref()
-                .map_or_else(|| needs_system(actor), |key| approval.check_run(actor, key))?;
-            short("the outcome", reason)?;
+                .map_or_else(|| require_system(actor), |key| approval.check_run_key(actor, key))?;
+            check_length("the outcome", reason)?;
             let withdrawn = Event::ApprovalCancelled { id: id.clone(), reason: reason.clone() };
-            Ok(if approval.status.can_expire() { vec![withdrawn] } else { ended(approval, reason) })
+            Ok(if approval.status.can_expire() {
+                vec![withdrawn]
+            } else {
+                end_events(approval, reason)
+            })
         }
-        DeploymentCommand::Report(found) => report(state, actor, find(state, id)?, found),
+        DeploymentCommand::Report(found) => {
+            decide_report(state, actor, find_approval(state, id)?, found)
+        }
     }
 }
 
-fn request(
+fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     id: &ApprovalId,
@@ -200,8 +209,8 @@ fn request(
     });
     check_request(&request)?;
     check_basis(state, &request)?;
-    let (edge, expires_at) = (name(NO_EDGE)?, at.plus(request.expires));
-    has_room(state, (&edge, &request.environment), &requester)?;
+    let (edge, expires_at) = (parse_name(NO_EDGE)?, at.plus(request.expires));
+    check_pending_limits(state, (&edge, &request.environment), &requester)?;
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
         edge,
@@ -211,7 +220,7 @@ fn request(
     }])
 }
 
-fn start(
+fn decide_start(
     state: &ControlState,
     at: Timestamp,
     approval: &Approval,
@@ -220,12 +229,14 @@ fn start(
     let Approval { id, request, .. } = approval;
     let is_due = approval.status == ApprovalStatus::Granted
         && at < approval.expires_at
-        && state.deployment_before(approval).is_none();
+        && state.blocking_deployment(approval).is_none();
     let Some(deployment) = request.deployment.as_deref().filter(|_| is_due) else {
         return Ok(Vec::new());
     };
-    let approvers = state.standing_approvers(approval, at);
-    if check_basis(state, request).is_err() || state.open_step(request, &approvers).is_some() {
+    let approvers = state.valid_approvers(approval, at);
+    if check_basis(state, request).is_err()
+        || state.first_incomplete_step(request, &approvers).is_some()
+    {
         let reason =
             "the policy, the requester's groups or the approvers changed after the request"
                 .to_owned();
@@ -234,7 +245,7 @@ fn start(
     let ApprovalRequest { principal, environment, database, reason, .. } = request;
     let until = at.plus(deployment.duration);
     let terms = Delegation {
-        id: name(id.as_str())?,
+        id: parse_name(id.as_str())?,
         person: state.actor(principal)?.principal.id,
         purpose: reason.clone(),
         budget: DelegationAmounts::default(),
@@ -273,7 +284,7 @@ fn start(
 }
 
 /// Returns the events that end a running deployment and its sessions.
-pub(super) fn ended(approval: &Approval, reason: &str) -> Vec<Event> {
+pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
     let Some(run) = approval.run.as_ref().filter(|_| approval.is_deploying()) else {
         return Vec::new();
     };
@@ -284,14 +295,14 @@ pub(super) fn ended(approval: &Approval, reason: &str) -> Vec<Event> {
 }
 
 /// Adds an edge's report, and masks the copies that it found.
-fn report(
+fn decide_report(
     state: &ControlState,
     actor: &ActorName,
     approval: &Approval,
     found: &DeploymentReport,
 ) -> Result<Vec<Event>, Refusal> {
     let Approval { id, request, run, .. } = approval;
-    let is_own = needs_edge(state, actor)?.1.environment.as_ref() == Some(&request.environment);
+    let is_own = require_edge(state, actor)?.1.environment.as_ref() == Some(&request.environment);
     let known = run
         .as_ref()
         .zip(state.database_in(&request.environment, &request.database))
@@ -301,7 +312,11 @@ fn report(
     })?;
     let mut report = run.report.clone().unwrap_or_default();
     report.merge(found.clone());
-    at_most(REPORT_BYTES_MAX, "its report", serde_json::to_vec(&report).unwrap_or_default().len())?;
+    check_size(
+        REPORT_BYTES_MAX,
+        "its report",
+        serde_json::to_vec(&report).unwrap_or_default().len(),
+    )?;
     if run.report.as_ref() == Some(&report) {
         return Ok(Vec::new());
     }
@@ -333,7 +348,7 @@ fn report(
 
 /// Applies an event of a deployment's run.
 pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
-    let Some(approval) = event.approval().and_then(|id| state.approvals.get_mut(id)) else {
+    let Some(approval) = event.approval_id().and_then(|id| state.approvals.get_mut(id)) else {
         return;
     };
     let run: &mut DeploymentRun = approval.run.get_or_insert_default();

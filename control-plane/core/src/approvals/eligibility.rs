@@ -13,30 +13,30 @@ impl ControlState {
     /// A logged vote stops counting if the voter has left the approver groups, or was disabled
     /// after voting, even if re-enabled since.
     #[must_use]
-    pub fn standing_approvers<'s>(
+    pub fn valid_approvers<'s>(
         &self,
         approval: &'s Approval,
         at: Timestamp,
     ) -> Vec<&'s PrincipalId> {
-        let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_current(vote));
+        let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_vote_current(vote));
         let approvers = yes.map(|vote| &vote.approver);
         let mut seen = std::collections::BTreeSet::new();
         approvers
-            .filter(|id| seen.insert(*id) && is_approver(self, id, at, approval).is_ok())
+            .filter(|id| seen.insert(*id) && check_approver(self, id, at, approval).is_ok())
             .collect()
     }
 
     /// Returns the first step of `request` that `approvers` do not complete, with its position. Each
     /// approver counts for one step only.
     #[must_use]
-    pub fn open_step(
+    pub fn first_incomplete_step(
         &self,
         request: &ApprovalRequest,
         approvers: &[&PrincipalId],
     ) -> Option<(usize, ApprovalStep)> {
         let mut unused = approvers.to_vec();
         request.steps().into_iter().enumerate().find(|(_, step)| {
-            let (groups, mut missing) = (names(step), step.quorum);
+            let (groups, mut missing) = (approver_group_names(step), step.quorum);
             unused.retain(|id| {
                 let counts = missing > 0 && self.is_member(id, &groups);
                 missing -= u32::from(counts);
@@ -53,24 +53,24 @@ impl ControlState {
         at: Timestamp,
         approval: &Approval,
     ) -> Result<(), Refusal> {
-        may_vote(self, actor, at, approval).map(drop)
+        require_eligible_voter(self, actor, at, approval).map(drop)
     }
 
-    fn is_current(&self, vote: &Vote) -> bool {
-        vote.generation == generation(self, &vote.approver)
+    fn is_vote_current(&self, vote: &Vote) -> bool {
+        vote.generation == token_generation(self, &vote.approver)
     }
 }
 
-fn names(step: &ApprovalStep) -> Vec<&str> {
+fn approver_group_names(step: &ApprovalStep) -> Vec<&str> {
     step.approvers.iter().map(|group| group.as_str()).collect()
 }
 
-pub(super) fn generation(state: &ControlState, id: &PrincipalId) -> u32 {
+pub(super) fn token_generation(state: &ControlState, id: &PrincipalId) -> u32 {
     state.principals.get(id).map_or(0, |principal| principal.token_generation)
 }
 
 /// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
-pub(super) fn may_vote<'a>(
+pub(super) fn require_eligible_voter<'a>(
     state: &ControlState,
     actor: &'a ActorName,
     at: Timestamp,
@@ -78,20 +78,20 @@ pub(super) fn may_vote<'a>(
 ) -> Result<&'a PrincipalId, Refusal> {
     let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
     let ActorName::Principal(id) = actor else { return no("only users may vote") };
-    is_approver(state, id, at, approval)?;
+    check_approver(state, id, at, approval)?;
     if approval.is_unconfirmed() {
         return no("the person that the requester acts for has not confirmed it yet");
     }
     if approval
         .votes
         .iter()
-        .any(|v| state.may_be_one_person(&v.approver, id, at) && state.is_current(v))
+        .any(|v| state.may_be_one_person(&v.approver, id, at) && state.is_vote_current(v))
     {
         return no("they have already voted; another approver is required");
     }
     if let Some((_, step)) =
-        state.open_step(&approval.request, &state.standing_approvers(approval, at))
-        && !state.is_member(id, &names(&step))
+        state.first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
+        && !state.is_member(id, &approver_group_names(&step))
     {
         return Err(Refusal::Conflict(format!(
             "{} now waits for {}; it is not the turn of {id}",
@@ -106,7 +106,7 @@ pub(super) fn may_vote<'a>(
 ///
 /// An approver must be a person in one of the request's groups. The
 /// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
-fn is_approver(
+fn check_approver(
     state: &ControlState,
     id: &PrincipalId,
     at: Timestamp,
@@ -127,7 +127,7 @@ fn is_approver(
     }
     // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
     if request.config.is_none() || request.quorum < 2 {
-        is_independent(state, &approver, at, approval)?;
+        check_not_requester(state, &approver, at, approval)?;
     }
     if groups.is_empty() {
         return no("it needs a confirmation and no approval");
@@ -139,7 +139,7 @@ fn is_approver(
 }
 
 /// Checks that `approver` is not the requester, and cannot be acting as the requester.
-fn is_independent(
+fn check_not_requester(
     state: &ControlState,
     approver: &Actor,
     at: Timestamp,
@@ -155,7 +155,7 @@ fn is_independent(
             _ => "they cannot approve their own statement",
         });
     }
-    let requester_chain = state.requester(request, at).map(|a| a.chain).unwrap_or_default();
+    let requester_chain = state.resolve_requester(request, at).map(|a| a.chain).unwrap_or_default();
     let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.involves(involved)) {
         return no(match approval.is_unconfirmed() {
@@ -170,7 +170,7 @@ fn is_independent(
     }
     let requesters = || [&request.principal].into_iter().chain(&approval.involved);
     let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
-    if people.any(|other| state.are_namesakes(id, other)) {
+    if people.any(|other| state.are_likely_same_user(id, other)) {
         return no(
             "the requester has the same name and may be the same person; ask another approver",
         );

@@ -16,12 +16,12 @@ pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 /// The maximum total number of sessions in the retained approvals of each kind (ended or used).
 pub const ENDED_SEATS_KEPT_MAX: usize = 20_000;
 
-pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalRequested { id, edge, request, involved, expires_at } = &envelope.event
     else {
         return;
     };
-    forget_ended(state, envelope.at);
+    evict_ended(state, envelope.at);
     let mut approval = Approval {
         id: id.clone(),
         request: (**request).clone(),
@@ -38,17 +38,22 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         applied: None,
     };
     if request.has_statement() {
-        approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
+        approval.seats.push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
     }
     state.approvals.insert(id.clone(), approval);
 }
 
 /// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
 /// original request times.
-pub(crate) fn moved(state: &mut ControlState, id: &ApprovalId, to: &ApprovalId, first_seat: u32) {
+pub(crate) fn apply_moved(
+    state: &mut ControlState,
+    id: &ApprovalId,
+    to: &ApprovalId,
+    first_seat: u32,
+) {
     let first = usize::try_from(first_seat).unwrap_or(usize::MAX);
     let Some(from) = state.approvals.get_mut(id) else { return };
-    let seats = from.seats.take_from(first);
+    let seats = from.seats.take_pending_from(first);
     from.follow_up = Some(to.clone());
     let Some(follow_up) = state.approvals.get_mut(to) else { return };
     if let Some(seat) = seats.iter().next() {
@@ -58,17 +63,17 @@ pub(crate) fn moved(state: &mut ControlState, id: &ApprovalId, to: &ApprovalId, 
 }
 
 /// Returns the approval, if the state still retains it.
-fn known<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s mut Approval> {
+fn approval_mut<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s mut Approval> {
     state.approvals.get_mut(id)
 }
 
-pub(crate) fn joined(
+pub(crate) fn apply_joined(
     state: &mut ControlState,
     at: Timestamp,
     id: &ApprovalId,
     session: &WaitingSession,
 ) {
-    let Some(approval) = known(state, id) else { return };
+    let Some(approval) = approval_mut(state, id) else { return };
     let mut seat = Waiter::new(session.clone(), at);
     if session.place.is_some() && approval.status == ApprovalStatus::Granted {
         seat.status = ApprovalStatus::Granted;
@@ -79,21 +84,21 @@ pub(crate) fn joined(
     approval.seats.push(seat);
 }
 
-pub(crate) fn left(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_left(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalLeft { id, edge, key, reason } = &envelope.event else { return };
-    let Some(approval) = known(state, id) else { return };
-    approval.seats.leave(edge, key, reason);
-    settle(approval);
+    let Some(approval) = approval_mut(state, id) else { return };
+    approval.seats.cancel_session(edge, key, reason);
+    mark_used_if_done(approval);
 }
 
-pub(crate) fn voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
-    if let Some(approval) = known(state, id) {
+pub(crate) fn apply_voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
+    if let Some(approval) = approval_mut(state, id) {
         approval.votes.push(vote.clone());
     }
 }
 
-pub(crate) fn granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
-    let Some(approval) = known(state, id) else { return };
+pub(crate) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
+    let Some(approval) = approval_mut(state, id) else { return };
     // Access has no session that would use its grant.
     let is_access = approval.request.access.is_some();
     approval.status = if is_access { ApprovalStatus::Used } else { ApprovalStatus::Granted };
@@ -101,66 +106,75 @@ pub(crate) fn granted(state: &mut ControlState, id: &ApprovalId, usable_until: T
     approval.seats.grant_all();
 }
 
-pub(crate) fn advanced(state: &mut ControlState, id: &ApprovalId, expires_at: Timestamp) {
-    if let Some(approval) = known(state, id) {
+pub(crate) fn apply_step_advanced(
+    state: &mut ControlState,
+    id: &ApprovalId,
+    expires_at: Timestamp,
+) {
+    if let Some(approval) = approval_mut(state, id) {
         approval.expires_at = expires_at;
     }
 }
 
-pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, end_is_told, .. } = &envelope.event else { return };
-    let Some(approval) = known(state, id) else { return };
+    let Some(approval) = approval_mut(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
         && let Some(seat) = approval.seats.find(edge, key)
     {
         let key = seat.who.idempotency_key.clone();
-        approval.seats.begin(edge, &key, *end_is_told);
+        approval.seats.mark_used(edge, &key, *end_is_told);
     }
     approval.applied = approval.request.config.as_ref().map(|_| (envelope.seq, envelope.epoch));
     if approval.request.config.is_some() || approval.request.deployment.is_some() {
         approval.status = ApprovalStatus::Used;
     }
-    settle(approval);
+    mark_used_if_done(approval);
 }
 
-pub(crate) fn finished(state: &mut ControlState, actor: &ActorName, id: &ApprovalId, key: &str) {
+pub(crate) fn apply_finished(
+    state: &mut ControlState,
+    actor: &ActorName,
+    id: &ApprovalId,
+    key: &str,
+) {
     if let ActorName::Node(edge) = actor
-        && let Some(approval) = known(state, id)
+        && let Some(approval) = approval_mut(state, id)
     {
-        approval.seats.finish(edge, key);
+        approval.seats.mark_finished(edge, key);
     }
 }
 
-pub(crate) fn expired(state: &mut ControlState, id: &ApprovalId) {
-    let is_template = known(state, id).is_some_and(|it| it.request.template.is_some());
-    let reason = match known(state, id).map(|approval| approval.status) {
+pub(crate) fn apply_expired(state: &mut ControlState, id: &ApprovalId) {
+    let is_template = approval_mut(state, id).is_some_and(|it| it.request.template.is_some());
+    let reason = match approval_mut(state, id).map(|approval| approval.status) {
         Some(ApprovalStatus::Granted) if is_template => "the template has expired",
         Some(ApprovalStatus::Granted) => "the grant was not used in time",
         _ => "nobody decided in time",
     };
-    ended(state, id, ApprovalStatus::Expired, reason);
+    apply_ended(state, id, ApprovalStatus::Expired, reason);
 }
 
-pub(crate) fn ended(
+pub(crate) fn apply_ended(
     state: &mut ControlState,
     id: &ApprovalId,
     status: ApprovalStatus,
     reason: &str,
 ) {
-    let Some(approval) = known(state, id) else { return };
+    let Some(approval) = approval_mut(state, id) else { return };
     approval.seats.end_all(status, reason);
     reason.clone_into(&mut approval.ended_reason);
     approval.status = status;
-    settle(approval);
+    mark_used_if_done(approval);
 }
 
 /// Marks the approval as used once no session is waiting and at least one has used its grant. Those
 /// statements may still be running and can be revoked.
-fn settle(approval: &mut Approval) {
+fn mark_used_if_done(approval: &mut Approval) {
     // A template ends as expired, cancelled or revoked, whether or not it was used.
     let is_used =
         approval.seats.count(ApprovalStatus::Used) > 0 && approval.request.template.is_none();
-    if approval.seats.active() == 0 && is_used {
+    if approval.seats.active_count() == 0 && is_used {
         approval.status = ApprovalStatus::Used;
     }
 }
@@ -170,20 +184,20 @@ fn settle(approval: &mut Approval) {
 /// An approval with a running statement is never evicted, so that it can always be revoked (C4).
 /// Older edges do not report when a statement finishes. Used approvals therefore have their own
 /// quota, which unused requests cannot exhaust.
-fn forget_ended(state: &mut ControlState, at: Timestamp) {
-    forget_oldest(state, at, |status| status == ApprovalStatus::Used);
-    forget_oldest(state, at, |status| !status.can_expire() && status != ApprovalStatus::Used);
+fn evict_ended(state: &mut ControlState, at: Timestamp) {
+    evict_oldest(state, at, |status| status == ApprovalStatus::Used);
+    evict_oldest(state, at, |status| !status.can_expire() && status != ApprovalStatus::Used);
 }
 
 /// Returns true if a statement may still be running under `approval` at a live edge. A removed edge
 /// ends its sessions. An edge that let its certificate expire is presumed gone.
-fn may_run(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
-    approval.running().any(|seat| {
+fn may_be_running(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
+    approval.running_sessions().any(|seat| {
         state.nodes.get(&seat.who.edge).is_some_and(|edge| edge.certificate_expires_at > at)
     })
 }
 
-fn forget_oldest(
+fn evict_oldest(
     state: &mut ControlState,
     at: Timestamp,
     is_among: impl Fn(ApprovalStatus) -> bool,
@@ -193,11 +207,11 @@ fn forget_oldest(
         .values()
         .filter(|a| {
             is_among(a.status)
-                && !may_run(state, a, at)
+                && !may_be_running(state, a, at)
                 && !a.is_deploying()
                 && state.membership(a, at).is_none()
         })
-        .map(|a| (a.requested_at, a.id.clone(), a.seats.joined()))
+        .map(|a| (a.requested_at, a.id.clone(), a.seats.joined_count()))
         .collect();
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
     let mut count = ended.len();

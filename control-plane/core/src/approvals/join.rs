@@ -20,7 +20,7 @@ pub const JOIN_TIME_LEFT_PERCENT_MIN: u64 = 50;
 /// Returns a pending request that the session may join instead of creating its own.
 ///
 /// A request that has a vote cannot be joined, so that the scope of a vote never grows.
-pub(crate) fn open_for<'s>(
+pub(crate) fn find_joinable<'s>(
     state: &'s ControlState,
     at: Timestamp,
     who: &WaitingSession,
@@ -35,16 +35,16 @@ pub(crate) fn open_for<'s>(
         .values()
         .filter(|a| a.status == ApprovalStatus::Pending && a.votes.is_empty())
         .filter(|a| a.request.joint_digest == request.joint_digest)
-        .filter(|a| a.seats.joined() < SESSIONS_JOINED_MAX)
+        .filter(|a| a.seats.joined_count() < SESSIONS_JOINED_MAX)
         .filter(|a| a.expires_at > at && a.expires_at.since(at).0 >= time_left_min)
         // The digest comes from the edge, so also compare everything that approvers are shown.
-        .find(|a| asks_for(&a.request, who, request))
+        .find(|a| is_same_request(&a.request, who, request))
 }
 
 /// Returns true if `request` matches everything that `known` shows to approvers. The epoch may
 /// differ (E5), because the digests cover the basis of the decision. So may the details
 /// that the log omits at an older level.
-pub(crate) fn asks_for(
+pub(crate) fn is_same_request(
     known: &ApprovalRequest,
     who: &WaitingSession,
     request: &ApprovalRequest,
@@ -52,12 +52,15 @@ pub(crate) fn asks_for(
     let ApprovalRequest { epoch, table_rows, .. } = *request;
     let objects = if known.objects.is_empty() { &request.objects } else { &known.objects }.clone();
     let impact = known.impact.as_ref().or(request.impact.as_ref()).cloned();
-    ApprovalRequest { epoch, table_rows, objects, impact, ..who.request(known) } == *request
+    ApprovalRequest { epoch, table_rows, objects, impact, ..who.to_request(known) } == *request
 }
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the
 /// number only if at most one session is waiting.
-pub(crate) fn seen(approval: &Approval, said: Option<u32>) -> Result<usize, Refusal> {
+pub(crate) fn covered_session_count(
+    approval: &Approval,
+    said: Option<u32>,
+) -> Result<usize, Refusal> {
     let waiting = approval.seats.count(ApprovalStatus::Pending);
     match said {
         None if waiting > 1 => Err(Refusal::HowMany { id: approval.id.to_string(), waiting }),
@@ -69,20 +72,20 @@ pub(crate) fn seen(approval: &Approval, said: Option<u32>) -> Result<usize, Refu
 
 /// Moves all waiting sessions after the first `seen` into the new request `follow_up`, which has no
 /// votes and the same expiry time.
-pub(crate) fn move_unseen(
+pub(crate) fn move_uncovered_sessions(
     state: &ControlState,
     approval: &Approval,
     seen: usize,
     follow_up: &ApprovalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let Some((first, seat)) = approval.seats.unseen(seen) else { return Ok(Vec::new()) };
+    let Some((first, seat)) = approval.seats.nth_pending(seen) else { return Ok(Vec::new()) };
     if state.approvals.contains_key(follow_up) {
         return Err(Refusal::Conflict(format!("approval {follow_up} already exists; try again")));
     }
     let requested = Event::ApprovalRequested {
         id: follow_up.clone(),
         edge: seat.who.edge.clone(),
-        request: Box::new(seat.who.request(&approval.request)),
+        request: Box::new(seat.who.to_request(&approval.request)),
         involved: approval.involved.clone(),
         expires_at: approval.expires_at,
     };

@@ -5,14 +5,14 @@ use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, Requeste
 use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
 
 use super::access::{
-    NO_EDGE, PermittedAccess, administrators_terms, approval_request, name, started,
+    NO_EDGE, PermittedAccess, admin_approval_terms, approval_request, grant_event, parse_name,
 };
 use super::approval::ApprovalRequest;
-use super::decide::has_room;
+use super::decide::check_pending_limits;
 use super::validation::check_request;
 use crate::decide::CommandContext;
 use crate::event::Event;
-use crate::identity::administrators::in_person;
+use crate::identity::administrators::require_human_admin;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -26,14 +26,14 @@ impl ApprovalRequest {
 }
 
 /// Decides a request. It waits for another administrator while the two-administrator rule is on (C7).
-pub(super) fn request(
+pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     (id, service): (&ApprovalId, &PrincipalId),
     duration: DurationMs,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let administrator = in_person(state, actor)?;
+    let administrator = require_human_admin(state, actor)?;
     if service.kind() != PrincipalKind::Service {
         return Err(Refusal::Invalid(format!(
             "observe mode is only for services, and {service} is not one"
@@ -59,19 +59,19 @@ pub(super) fn request(
         )));
     }
     let permitted = PermittedAccess {
-        access: RequestedAccess { group: name(OBSERVE_GROUP)?, duration, emergency: false },
+        access: RequestedAccess { group: parse_name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
-        rule: name(OBSERVE_GROUP)?,
-        terms: administrators_terms(state, administrator)?,
+        rule: parse_name(OBSERVE_GROUP)?,
+        terms: admin_approval_terms(state, administrator)?,
         basis: state.access_basis(service),
     };
     let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
     request.on_behalf_of.push(administrator.clone());
     check_request(&request)?;
-    let edge = name(NO_EDGE)?;
-    has_room(state, (&edge, &request.environment), &state.actor(service)?)?;
+    let edge = parse_name(NO_EDGE)?;
+    check_pending_limits(state, (&edge, &request.environment), &state.actor(service)?)?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
-    let at_once = started(id, &request, at).filter(|_| !state.needs_two_administrators(at));
+    let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));
     let (involved, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
     let requested =
         Event::ApprovalRequested { id: id.clone(), edge, request, involved, expires_at };

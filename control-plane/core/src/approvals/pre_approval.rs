@@ -22,10 +22,10 @@ pub(crate) struct ChangePosition<'a> {
     pub(crate) change: &'a ApprovalId,
     pub(crate) number: u32,
     /// The number of following statements that are in the same query string.
-    pub(crate) after: u32,
+    pub(crate) following_count: u32,
 }
 
-pub(crate) fn check(ahead: &PreApproval) -> Result<(), Refusal> {
+pub(crate) fn validate(ahead: &PreApproval) -> Result<(), Refusal> {
     let (statements, things) = (ahead.statements.0.len(), ahead.footing.0.len());
     if (1..=STATEMENTS_MAX).contains(&statements) && things <= FOOTING_MAX {
         return Ok(());
@@ -39,7 +39,11 @@ impl ControlState {
     /// Returns the pending or granted, still unused request for the same change, so that a repeated
     /// request creates no duplicate.
     #[must_use]
-    pub fn same_change(&self, at: Timestamp, request: &ApprovalRequest) -> Option<&Approval> {
+    pub fn find_duplicate_change(
+        &self,
+        at: Timestamp,
+        request: &ApprovalRequest,
+    ) -> Option<&Approval> {
         let ahead = request.ahead.as_ref()?;
         let unused = |approval: &Approval| approval.seats.count(ApprovalStatus::Used) == 0;
         self.approvals.values().find(|approval| {
@@ -79,15 +83,19 @@ impl ControlState {
 impl Approval {
     /// Returns the positions of the change's statements that have run or are about to run.
     #[must_use]
-    pub fn places_used(&self) -> BTreeSet<u32> {
+    pub fn used_positions(&self) -> BTreeSet<u32> {
         let taken = |status| matches!(status, ApprovalStatus::Granted | ApprovalStatus::Used);
-        self.seats.iter().filter(|s| taken(s.status)).flat_map(|seat| seat.who.places()).collect()
+        self.seats
+            .iter()
+            .filter(|s| taken(s.status))
+            .flat_map(|seat| seat.who.change_positions())
+            .collect()
     }
 }
 
 /// Claims a statement's position in a pre-approved change. The statement gets its own grant, which
 /// can be used immediately. A refusal says why the change does not cover it.
-pub(crate) fn take_place(
+pub(crate) fn claim_position(
     state: &ControlState,
     at: Timestamp,
     edge: &EdgeId,
@@ -101,7 +109,7 @@ pub(crate) fn take_place(
     let Some(ahead) = &approval.request.ahead else {
         return no("the approval is for a single statement, not for a change");
     };
-    if let Some((_, seat)) = state.seat(edge, &request.idempotency_key, None) {
+    if let Some((_, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
         if seat.who.place == Some(place.number) && seat.who.binding_digest == request.binding_digest
         {
             return Ok(Vec::new());
@@ -122,13 +130,13 @@ pub(crate) fn take_place(
         return no("the approval is for another principal or another database");
     } else {
         let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
-        let last = place.number.saturating_add(place.after);
-        if last >= count || approval.places_used().range(place.number..=last).next().is_some() {
+        let last = place.number.saturating_add(place.following_count);
+        if last >= count || approval.used_positions().range(place.number..=last).next().is_some() {
             return no("this statement of the change has already run");
         }
     }
     // The rule that holds the statement now determines whose approvals count.
-    if state.open_step(request, &state.standing_approvers(approval, at)).is_some() {
+    if state.first_incomplete_step(request, &state.valid_approvers(approval, at)).is_some() {
         return no("the rule that holds this statement requires different or additional approvers");
     }
     if request.step_up && !known.step_up {
@@ -137,7 +145,7 @@ pub(crate) fn take_place(
     if request.confirm && !known.confirm && (known.template.is_none() || request.quorum == 0) {
         return no("the rule that holds this statement requires a confirmation");
     }
-    let (place, places_after) = (Some(place.number), place.after);
-    let who = WaitingSession { place, places_after, ..WaitingSession::of(edge, request) };
+    let (place, places_after) = (Some(place.number), place.following_count);
+    let who = WaitingSession { place, places_after, ..WaitingSession::from_request(edge, request) };
     Ok(vec![Event::ApprovalJoined { id: approval.id.clone(), session: Box::new(who) }])
 }

@@ -13,7 +13,7 @@ pub const LOGIN_AGE_MAX: DurationMs = DurationMs::from_seconds(5 * 60);
 ///
 /// The login must be later than the request. Otherwise a thief could steal a new token, and then
 /// make the request. Providers report whole seconds.
-pub(super) fn check(
+pub(super) fn check_fresh_login(
     approval: &Approval,
     voter: &PrincipalId,
     authenticated_at: Option<Timestamp>,

@@ -15,11 +15,12 @@ use super::approval::ApprovalRequest;
 const NAMED_MAX: usize = 3;
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
-pub fn sentence(request: &ApprovalRequest) -> String {
-    let behalf = request.on_behalf_of.last().map(|id| format!(", acting for {},", name(id)));
-    let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
+pub fn describe_request(request: &ApprovalRequest) -> String {
+    let behalf =
+        request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
+    let (who, behalf) = (principal_label(&request.principal), behalf.unwrap_or_default());
     if let Some(change) = &request.config {
-        return format!("{who} wants to {}", list_first(change.actions.clone(), NAMED_MAX));
+        return format!("{who} wants to {}", format_first_names(change.actions.clone(), NAMED_MAX));
     }
     if let Some(deployment) = &request.deployment {
         let (database, duration) = (&request.database, deployment.duration.describe());
@@ -30,7 +31,7 @@ pub fn sentence(request: &ApprovalRequest) -> String {
     }
     match &request.access {
         Some(access) if request.is_for_observe_mode() => {
-            let requester = request.on_behalf_of.last().map(name).unwrap_or_default();
+            let requester = request.on_behalf_of.last().map(principal_label).unwrap_or_default();
             format!(
                 "{requester} wants to put {who} in observe mode for {}",
                 access.duration.describe()
@@ -45,32 +46,32 @@ pub fn sentence(request: &ApprovalRequest) -> String {
             format!("{who} wants to join {} for {}", access.group, access.duration.describe())
         }
         None => {
-            let unlimited = if is_unlimited(request) { ", with no row limit" } else { "" };
+            let unlimited = if has_no_row_limit(request) { ", with no row limit" } else { "" };
             format!(
                 "{who}{behalf} wants to {}, in {}{unlimited}",
-                action(request),
+                describe_action(request),
                 request.environment
             )
         }
     }
 }
 
-fn measured(request: &ApprovalRequest) -> Option<&RowCounts> {
+fn measured_row_counts(request: &ApprovalRequest) -> Option<&RowCounts> {
     request.impact.as_ref()?.measured()
 }
 
 /// Returns true if an approval lets a statement change any number of rows.
-fn is_unlimited(request: &ApprovalRequest) -> bool {
+fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     let changes_rows =
         |kind: &String| matches!(kind.as_str(), "insert" | "update" | "delete" | "merge");
     request.kinds.iter().any(changes_rows)
-        && measured(request).is_none()
+        && measured_row_counts(request).is_none()
         && request.template.is_none()
 }
 
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
-pub fn consequence(request: &ApprovalRequest) -> String {
+pub fn describe_effect(request: &ApprovalRequest) -> String {
     if let Some(deployment) = &request.deployment {
         return format!("give the owner's access for up to {}", deployment.duration.describe());
     }
@@ -91,22 +92,28 @@ pub fn consequence(request: &ApprovalRequest) -> String {
             template.lifetime.describe()
         );
     }
-    let limit = request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured(request));
+    let limit =
+        request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured_row_counts(request));
     if let Some((kind, rows, others)) = measured_change(request, limit) {
         return format!("{kind} up to {}{others}", counted(rows, "row"));
     }
-    match (&request.ahead, row_change(request)) {
+    match (&request.ahead, estimated_row_change(request)) {
         (Some(_), _) => "allow this change".to_owned(),
         (None, Some((kind, rows))) => {
-            format!("{kind} about {} {}{}", grouped(rows), noun(rows), cascades(request))
+            format!(
+                "{kind} about {} {}{}",
+                grouped(rows),
+                row_or_rows(rows),
+                cascade_clause(request)
+            )
         }
-        (None, None) => action(request),
+        (None, None) => describe_action(request),
     }
 }
 
 /// Returns a user's name, or the kind and name of another principal.
 #[must_use]
-pub fn name(id: &PrincipalId) -> String {
+pub fn principal_label(id: &PrincipalId) -> String {
     match id.kind() {
         PrincipalKind::User => id.name().to_owned(),
         PrincipalKind::Service => format!("service {}", id.name()),
@@ -114,31 +121,35 @@ pub fn name(id: &PrincipalId) -> String {
     }
 }
 
-fn action(request: &ApprovalRequest) -> String {
-    let (written, keywords) = (tables(request, true), keywords(request));
-    if let Some((_, rows, others)) = measured_change(request, measured(request)) {
-        return format!("{keywords} {} in {}{others}", counted(rows, "row"), list(&written));
+fn describe_action(request: &ApprovalRequest) -> String {
+    let (written, keywords) = (table_names(request, true), statement_keywords(request));
+    if let Some((_, rows, others)) = measured_change(request, measured_row_counts(request)) {
+        return format!(
+            "{keywords} {} in {}{others}",
+            counted(rows, "row"),
+            format_tables(&written)
+        );
     }
-    if let Some((_, rows)) = row_change(request) {
+    if let Some((_, rows)) = estimated_row_change(request) {
         // The table's size is older than the estimate, and may be smaller.
         let total = request.table_rows.filter(|total| *total >= rows);
         let share = total.map(|total| format!(" of {}", grouped(total))).unwrap_or_default();
-        let (count, noun) = (grouped(rows), noun(total.unwrap_or(rows)));
+        let (count, noun) = (grouped(rows), row_or_rows(total.unwrap_or(rows)));
         return format!(
             "{keywords} about {count}{share} {noun} in {}{}",
-            list(&written),
-            cascades(request)
+            format_tables(&written),
+            cascade_clause(request)
         );
     }
-    let changed = &written | &objects(request);
-    let tables = if changed.is_empty() { tables(request, false) } else { changed };
+    let changed = &written | &changed_object_names(request);
+    let tables = if changed.is_empty() { table_names(request, false) } else { changed };
     let place = match tables.is_empty() {
         true => format!("in database {}", request.database),
         // With several kinds of statement, "on" would suggest which one applies to which table.
         false if request.kinds.len() > 1 && tables.len() > 1 => {
-            format!("involving {}", list(&tables))
+            format!("involving {}", format_tables(&tables))
         }
-        false => format!("on {}", list(&tables)),
+        false => format!("on {}", format_tables(&tables)),
     };
     match (&request.template, &request.ahead) {
         (Some(template), _) => format!("add the template {} for {keywords} {place}", template.name),
@@ -147,7 +158,7 @@ fn action(request: &ApprovalRequest) -> String {
     }
 }
 
-/// Like [`row_change`] with the counts of a dry run, and a clause for all other changed rows.
+/// Like [`estimated_row_change`] with the counts of a dry run, and a clause for all other changed rows.
 fn measured_change<'r>(
     request: &'r ApprovalRequest,
     counts: Option<&RowCounts>,
@@ -155,7 +166,7 @@ fn measured_change<'r>(
     let ([kind], counts) = (request.kinds.as_slice(), counts?) else {
         return None;
     };
-    let written = tables(request, true);
+    let written = table_names(request, true);
     let (mut own, mut rest, mut others) = (0, 0_u64, BTreeSet::new());
     for (table, rows) in counts.0.iter().map(|(table, rows)| (display_name(table), rows)) {
         let direct = match kind.as_str() {
@@ -168,23 +179,23 @@ fn measured_change<'r>(
             (direct.saturating_add(own), rest.saturating_add(rows.total().saturating_sub(direct)));
         others.extend((rows.total() > direct).then_some(table));
     }
-    let others =
-        (rest > 0).then(|| format!(" and change {} more in {}", grouped(rest), list(&others)));
+    let others = (rest > 0)
+        .then(|| format!(" and change {} more in {}", grouped(rest), format_tables(&others)));
     (written.len() == 1 && kind != "merge")
         .then(|| (kind.as_str(), own, others.unwrap_or_default()))
 }
 
 /// Returns the kind and the row estimate of a statement that changes one table in one way. For any
 /// other statement, the estimate may describe only a part of its effect.
-fn row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
+fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let [kind] = request.kinds.as_slice() else { return None };
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
         && request.ahead.is_none()
-        && tables(request, true).len() == 1;
+        && table_names(request, true).len() == 1;
     Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
 }
 
-fn keywords(request: &ApprovalRequest) -> String {
+fn statement_keywords(request: &ApprovalRequest) -> String {
     let keyword = |kind: &String| match kind.as_str() {
         "transaction" | "empty" => None,
         "copy_in" => Some("COPY FROM".to_owned()),
@@ -192,11 +203,11 @@ fn keywords(request: &ApprovalRequest) -> String {
         other => Some(other.replace('_', " ").to_uppercase()),
     };
     let keywords: Vec<String> = request.kinds.iter().filter_map(keyword).collect();
-    if keywords.is_empty() { "a statement".to_owned() } else { conjoined(keywords) }
+    if keywords.is_empty() { "a statement".to_owned() } else { join_with_and(keywords) }
 }
 
 /// Returns the names of the written or the read tables.
-fn tables(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
+fn table_names(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
     let columns = request.columns.iter().filter(|column| column.written == written);
     let distinct: BTreeSet<_> = columns.map(|column| (&column.schema, &column.relation)).collect();
     let qualified = |(schema, table): (&String, &String)| match schema.as_str() {
@@ -207,37 +218,37 @@ fn tables(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
 }
 
 /// Returns the names of the objects that are changed by DDL or by foreign key actions.
-fn objects(request: &ApprovalRequest) -> BTreeSet<String> {
+fn changed_object_names(request: &ApprovalRequest) -> BTreeSet<String> {
     request.objects.iter().map(|name| display_name(name)).collect()
 }
 
 /// Returns the clause for the rows that a row change affects beyond its estimate.
-fn cascades(request: &ApprovalRequest) -> String {
-    let tables = objects(request);
+fn cascade_clause(request: &ApprovalRequest) -> String {
+    let tables = changed_object_names(request);
     if tables.is_empty() {
         String::new()
     } else {
-        format!(" and any related rows in {}", list(&tables))
+        format!(" and any related rows in {}", format_tables(&tables))
     }
 }
 
-fn list(tables: &BTreeSet<String>) -> String {
-    list_first(tables.iter().cloned().collect(), NAMED_MAX)
+fn format_tables(tables: &BTreeSet<String>) -> String {
+    format_first_names(tables.iter().cloned().collect(), NAMED_MAX)
 }
 
 /// Lists the first `count` of `names`, and counts the others.
-pub(super) fn list_first(mut names: Vec<String>, count: usize) -> String {
+pub(super) fn format_first_names(mut names: Vec<String>, count: usize) -> String {
     let more = names.len().saturating_sub(count);
     names.truncate(count);
     names.extend((more > 0).then(|| format!("{more} more")));
-    conjoined(names)
+    join_with_and(names)
 }
 
-fn conjoined(mut words: Vec<String>) -> String {
+fn join_with_and(mut words: Vec<String>) -> String {
     let last = words.pop().unwrap_or_default();
     if words.is_empty() { last } else { format!("{} and {last}", words.join(", ")) }
 }
 
-fn noun(rows: u64) -> &'static str {
+fn row_or_rows(rows: u64) -> &'static str {
     if rows == 1 { "row" } else { "rows" }
 }

@@ -7,7 +7,7 @@ use writ_model::{ApprovalId, DurationMs, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::waiters::Waiter;
-use crate::decide::needs_edge;
+use crate::decide::require_edge;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -51,7 +51,7 @@ pub(super) fn run_refusal(
 ) -> Result<Option<&'static str>, Refusal> {
     let runs =
         approval.seats.iter().filter(|seat| seat.who.place.is_some() && is_recent_run(seat, at));
-    Ok(if !template.is_for(&state.requester(request, at)?) {
+    Ok(if !template.is_for(&state.resolve_requester(request, at)?) {
         Some("the template is for other principals")
     } else if runs.count() >= template.runs_per_hour as usize {
         Some("the template has reached its number of runs per hour")
@@ -61,7 +61,7 @@ pub(super) fn run_refusal(
 }
 
 /// Returns the events that end the earlier versions of a template that is about to be granted.
-pub(super) fn replaced(state: &ControlState, new: &Approval) -> Vec<Event> {
+pub(super) fn end_replaced_versions(state: &ControlState, new: &Approval) -> Vec<Event> {
     let reason = format!("replaced by {}", new.id);
     let ended =
         |old: &Approval| Event::ApprovalCancelled { id: old.id.clone(), reason: reason.clone() };
@@ -74,7 +74,7 @@ pub(super) fn suspend(
     actor: &ActorName,
     id: &ApprovalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let (_, node) = needs_edge(state, actor)?;
+    let (_, node) = require_edge(state, actor)?;
     let is_its_own = node
         .environment
         .iter()

@@ -7,12 +7,12 @@ use writ_model::approval::template::Template;
 use super::approval::ApprovalRequest;
 use super::decide::{CLIENT_TEXT_BYTES_MAX, NAMES_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
 use super::pre_approval;
-use crate::decide::short;
+use crate::decide::check_length;
 use crate::refusal::Refusal;
 
 /// Checks the size of every string that an edge supplies. The request is destructured, so that a
 /// new field breaks the build until it is handled here.
-pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
+pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
     let ApprovalRequest {
         idempotency_key,
         principal: _,
@@ -49,28 +49,28 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         config,
         deployment,
     } = request;
-    deployment.as_deref().map_or(Ok(()), |it| super::deployments::check(it, reason))?;
+    deployment.as_deref().map_or(Ok(()), |it| super::deployments::validate_request(it, reason))?;
     check_details(request)?;
-    at_most(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
-    delegation.as_ref().map_or(Ok(()), |it| short("the purpose", &it.purpose))?;
-    change.as_deref().map_or(Ok(()), pre_approval::check)?;
-    short("the reason", reason)?;
-    short("the idempotency key", idempotency_key)?;
-    short("the database's owner", database_owner)?;
-    short("the client's address", client_address)?;
+    check_size(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
+    delegation.as_ref().map_or(Ok(()), |it| check_length("the purpose", &it.purpose))?;
+    change.as_deref().map_or(Ok(()), pre_approval::validate)?;
+    check_length("the reason", reason)?;
+    check_length("the idempotency key", idempotency_key)?;
+    check_length("the database's owner", database_owner)?;
+    check_length("the client's address", client_address)?;
     // C4: refuse rather than truncate, or approvers would approve SQL that they did not see.
-    at_most(SHOWN_TEXT_BYTES_MAX, "its SQL", statement_text.len())?;
-    at_most(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
-    at_most(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
+    check_size(SHOWN_TEXT_BYTES_MAX, "its SQL", statement_text.len())?;
+    check_size(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
+    check_size(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
     let columns =
         columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
-    at_most(NAMES_BYTES_MAX, "the names of its columns", columns.sum())?;
-    at_most(NAMES_BYTES_MAX, "the names of its objects", objects.iter().map(String::len).sum())?;
+    check_size(NAMES_BYTES_MAX, "the names of its columns", columns.sum())?;
+    check_size(NAMES_BYTES_MAX, "the names of its objects", objects.iter().map(String::len).sum())?;
     let people = on_behalf_of.iter().map(|id| id.to_string().len());
     let groups = approvers.iter().map(|group| group.as_str().len());
     let rules = rules.iter().map(|rule| rule.as_str().len());
     let others = people.chain(groups).chain(rules).chain(kinds.iter().map(String::len));
-    at_most(NAMES_BYTES_MAX, "the names of its rules and groups", others.sum())
+    check_size(NAMES_BYTES_MAX, "the names of its rules and groups", others.sum())
 }
 
 /// Checks the steps, the impact report and the template.
@@ -87,10 +87,10 @@ fn check_details(request: &ApprovalRequest) -> Result<(), Refusal> {
     }
     template.as_deref().map_or(Ok(()), Template::check).map_err(Refusal::Invalid)?;
     let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
-    at_most(NAMES_BYTES_MAX, "its impact report", details.len())
+    check_size(NAMES_BYTES_MAX, "its impact report", details.len())
 }
 
-pub(super) fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
+pub(super) fn check_size(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
     if bytes <= bytes_max {
         return Ok(());
     }
@@ -100,7 +100,7 @@ pub(super) fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), 
 }
 
 pub(super) fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
-    check_texts(request)?;
+    check_text_sizes(request)?;
     let needs_votes = !request.confirm || request.quorum > 0 || !request.approvers.is_empty();
     let wrong = if request.idempotency_key.is_empty() {
         Some("an idempotency key")

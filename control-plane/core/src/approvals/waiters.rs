@@ -41,7 +41,7 @@ fn is_zero(count: &u32) -> bool {
 impl WaitingSession {
     /// Extracts the per-session part of `request`.
     #[must_use]
-    pub fn of(edge: &EdgeId, request: &ApprovalRequest) -> Self {
+    pub fn from_request(edge: &EdgeId, request: &ApprovalRequest) -> Self {
         Self {
             edge: edge.clone(),
             session: request.session.clone(),
@@ -56,13 +56,13 @@ impl WaitingSession {
     }
 
     /// Returns the places of all statements of a change that this session runs with its grant.
-    pub fn places(&self) -> impl Iterator<Item = u32> {
+    pub fn change_positions(&self) -> impl Iterator<Item = u32> {
         self.place.into_iter().flat_map(|first| first..=first.saturating_add(self.places_after))
     }
 
     /// Returns `request` with its per-session fields replaced by this session's.
     #[must_use]
-    pub fn request(&self, request: &ApprovalRequest) -> ApprovalRequest {
+    pub fn to_request(&self, request: &ApprovalRequest) -> ApprovalRequest {
         ApprovalRequest {
             session: self.session.clone(),
             idempotency_key: self.idempotency_key.clone(),
@@ -98,7 +98,7 @@ impl Waiter {
         Self { who, asked_at, status, ended_reason: String::new(), runs: false }
     }
 
-    fn is(&self, edge: &EdgeId, key: &str) -> bool {
+    fn has_edge_and_key(&self, edge: &EdgeId, key: &str) -> bool {
         self.who.edge == *edge && self.who.idempotency_key == key
     }
 }
@@ -128,7 +128,7 @@ impl WaiterList {
 
     /// Returns the number of sessions that ever joined.
     #[must_use]
-    pub fn joined(&self) -> usize {
+    pub fn joined_count(&self) -> usize {
         self.0.len()
     }
 
@@ -140,7 +140,7 @@ impl WaiterList {
 
     /// Returns the number of sessions that are waiting for votes or have an unused grant.
     #[must_use]
-    pub fn active(&self) -> usize {
+    pub fn active_count(&self) -> usize {
         self.iter().filter(|seat| seat.status.can_expire()).count()
     }
 
@@ -150,13 +150,13 @@ impl WaiterList {
     pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Waiter> {
         match self.0.as_slice() {
             [only] if key.is_empty() => Some(only).filter(|seat| seat.who.edge == *edge),
-            seats => seats.iter().find(|seat| seat.is(edge, key)),
+            seats => seats.iter().find(|seat| seat.has_edge_and_key(edge, key)),
         }
     }
 
     /// Returns the first pending session after `seen` other pending ones, with its index.
     #[must_use]
-    pub fn unseen(&self, seen: usize) -> Option<(usize, &Waiter)> {
+    pub fn nth_pending(&self, seen: usize) -> Option<(usize, &Waiter)> {
         let waiting = |(_, seat): &(usize, &Waiter)| seat.status == ApprovalStatus::Pending;
         self.0.iter().enumerate().filter(waiting).nth(seen)
     }
@@ -176,7 +176,7 @@ impl WaiterList {
     }
 
     /// Removes and returns the pending sessions from index `first` onwards.
-    pub(crate) fn take_from(&mut self, first: usize) -> Self {
+    pub(crate) fn take_pending_from(&mut self, first: usize) -> Self {
         let all = Arc::make_mut(&mut self.0);
         let tail = all.split_off(first.min(all.len()));
         let (moved, stay): (Vec<_>, Vec<_>) =
@@ -186,7 +186,7 @@ impl WaiterList {
     }
 
     pub(crate) fn grant_all(&mut self) {
-        self.change(|s| s == ApprovalStatus::Pending, ApprovalStatus::Granted, "");
+        self.set_status_where(|s| s == ApprovalStatus::Pending, ApprovalStatus::Granted, "");
     }
 
     /// Ends all pending and granted sessions. A revocation also ends those that have used their
@@ -194,10 +194,10 @@ impl WaiterList {
     pub(crate) fn end_all(&mut self, status: ApprovalStatus, reason: &str) {
         let running = status == ApprovalStatus::Revoked;
         let ends = |s: ApprovalStatus| s.can_expire() || (running && s == ApprovalStatus::Used);
-        self.change(ends, status, reason);
+        self.set_status_where(ends, status, reason);
     }
 
-    fn change(
+    fn set_status_where(
         &mut self,
         which: impl Fn(ApprovalStatus) -> bool,
         status: ApprovalStatus,
@@ -210,11 +210,11 @@ impl WaiterList {
     }
 
     fn get_mut(&mut self, edge: &EdgeId, key: &str) -> Option<&mut Waiter> {
-        Arc::make_mut(&mut self.0).iter_mut().find(|seat| seat.is(edge, key))
+        Arc::make_mut(&mut self.0).iter_mut().find(|seat| seat.has_edge_and_key(edge, key))
     }
 
     /// Cancels one waiting session.
-    pub(crate) fn leave(&mut self, edge: &EdgeId, key: &str, reason: &str) {
+    pub(crate) fn cancel_session(&mut self, edge: &EdgeId, key: &str, reason: &str) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.status = ApprovalStatus::Cancelled;
             reason.clone_into(&mut seat.ended_reason);
@@ -223,7 +223,7 @@ impl WaiterList {
 
     /// Marks a session's grant as used. If `runs` is true, the statement counts as running until
     /// the edge reports its end.
-    pub(crate) fn begin(&mut self, edge: &EdgeId, key: &str, runs: bool) {
+    pub(crate) fn mark_used(&mut self, edge: &EdgeId, key: &str, runs: bool) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.status = ApprovalStatus::Used;
             seat.ended_reason.clear();
@@ -232,7 +232,7 @@ impl WaiterList {
     }
 
     /// Records that the session's statement has finished.
-    pub(crate) fn finish(&mut self, edge: &EdgeId, key: &str) {
+    pub(crate) fn mark_finished(&mut self, edge: &EdgeId, key: &str) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.runs = false;
         }

@@ -10,7 +10,7 @@ use writ_model::delegation::untrusted_text::{
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
-use crate::decide::short;
+use crate::decide::check_length;
 use crate::event::Event;
 use crate::persistent_map::CopyOnWrite;
 use crate::refusal::Refusal;
@@ -42,7 +42,7 @@ pub struct ClassifiedColumns {
 impl ClassifiedColumns {
     /// Replaces the detected columns, or appends to them if the report is `continued` from the
     /// previous event.
-    fn detect(&mut self, columns: &[ColumnClassification], continued: bool) {
+    fn set_detected(&mut self, columns: &[ColumnClassification], continued: bool) {
         match continued {
             true => self.detected.extend_from_slice(columns),
             false => self.detected = columns.to_vec().into(),
@@ -61,7 +61,7 @@ impl ClassifiedColumns {
     /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override
     /// that only marks a column leaves its detected sensitivity in effect.
     #[must_use]
-    pub fn with_trust(&self) -> Vec<(ColumnClassification, bool)> {
+    pub fn with_untrusted_flags(&self) -> Vec<(ColumnClassification, bool)> {
         let split = |entry: ColumnClassification| {
             let ColumnRef { relation, column, .. } = &entry.column;
             let untrusted = is_untrusted(relation, column, entry.tag.as_ref());
@@ -76,16 +76,16 @@ impl ClassifiedColumns {
     }
 }
 
-pub(crate) fn detected(
+pub(crate) fn apply_detected(
     state: &mut ControlState,
     database: &DatabaseKey,
     columns: &[ColumnClassification],
     continued: bool,
 ) {
-    state.classifications.update(database, |known| known.detect(columns, continued));
+    state.classifications.update(database, |known| known.set_detected(columns, continued));
 }
 
-pub(crate) fn overridden(
+pub(crate) fn apply_overridden(
     state: &mut ControlState,
     database: &DatabaseKey,
     classification: &ColumnClassification,
@@ -97,13 +97,13 @@ pub(crate) fn overridden(
     });
 }
 
-pub(crate) fn was_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
+pub(crate) fn apply_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
     if let Some(known) = state.classifications.get_mut(database) {
         known.overrides.retain(|said| said.column != *column);
     }
 }
 
-pub(crate) fn report(
+pub(crate) fn decide_report(
     state: &ControlState,
     environment: Option<&EnvironmentName>,
     name: &DatabaseName,
@@ -127,8 +127,8 @@ pub(crate) fn report(
         ));
     }
     for column in columns {
-        short("the reason of a classification", &column.reason)?;
-        names_are_short(&column.column)?;
+        check_length("the reason of a classification", &column.reason)?;
+        check_name_lengths(&column.column)?;
     }
     let mut columns = columns.to_vec();
     columns.sort_by(|a, b| a.column.cmp(&b.column));
@@ -142,12 +142,12 @@ pub(crate) fn report(
     if state.classifications.get(&key).is_some_and(is_known) {
         return Ok(Vec::new());
     }
-    Ok(in_parts(&key, columns))
+    Ok(split_report(&key, columns))
 }
 
 /// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
 /// state has a different tag or none. Used after a restore.
-pub(crate) fn learn(
+pub(crate) fn adopt_sensitive_tags(
     state: &ControlState,
     database: &DatabaseKey,
     told: &[ColumnClassification],
@@ -184,13 +184,13 @@ pub(crate) fn learn(
     let all = here.detected.iter().cloned().chain(found);
     let all: BTreeMap<ColumnRef, ColumnClassification> =
         all.map(|known| (known.column.clone(), known)).collect();
-    events.extend(in_parts(database, all.into_values().collect()));
+    events.extend(split_report(database, all.into_values().collect()));
     events
 }
 
 /// Splits a report into several events. A database with 100,000 columns is common, and does not fit
 /// in one.
-fn in_parts(database: &DatabaseKey, columns: Vec<ColumnClassification>) -> Vec<Event> {
+fn split_report(database: &DatabaseKey, columns: Vec<ColumnClassification>) -> Vec<Event> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
@@ -214,7 +214,7 @@ fn in_parts(database: &DatabaseKey, columns: Vec<ColumnClassification>) -> Vec<E
 
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
 /// yet.
-pub(crate) fn say(
+pub(crate) fn decide_override(
     state: &ControlState,
     database: &DatabaseKey,
     (column, ahead): (&ColumnRef, bool),
@@ -222,17 +222,17 @@ pub(crate) fn say(
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     if !ahead {
-        is_there(state, database, column)?;
-        tag.map_or(Ok(()), |tag| is_no_slip(state, tag))?;
+        check_column_exists(state, database, column)?;
+        tag.map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
     }
     if tag.is_some_and(is_marker) {
-        keeps_mask(state, database, column)?;
+        check_mask_preserved(state, database, column)?;
     }
-    set(state, database, column, tag, reason)
+    override_events(state, database, column, tag, reason)
 }
 
 /// Fails if a marker would replace an override that masks the column. A column has one override.
-fn keeps_mask(
+fn check_mask_preserved(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -246,15 +246,15 @@ fn keeps_mask(
     })
 }
 
-fn set(
+fn override_events(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
     tag: Option<&Tag>,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    short("the reason", reason)?;
-    names_are_short(column)?;
+    check_length("the reason", reason)?;
+    check_name_lengths(column)?;
     let classification = ColumnClassification {
         column: column.clone(),
         tag: tag.cloned(),
@@ -275,7 +275,7 @@ fn set(
 }
 
 /// Removes a column's override, so that the detected classification applies again.
-pub(crate) fn reset(
+pub(crate) fn decide_reset(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -289,7 +289,7 @@ pub(crate) fn reset(
 
 /// Checks the length of the column's names. They are stored in the log and on every node of the
 /// environment.
-fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
+fn check_name_lengths(column: &ColumnRef) -> Result<(), Refusal> {
     let ColumnRef { schema, relation, column } = column;
     let longest = [schema, relation, column].into_iter().map(String::len).max().unwrap_or(0);
     if longest <= COLUMN_NAME_BYTES_MAX {
@@ -302,7 +302,7 @@ fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
 
 /// Returns an error if edges have scanned the database and found no such column. A typo would
 /// otherwise leave the intended column unchanged.
-fn is_there(
+fn check_column_exists(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -310,7 +310,7 @@ fn is_there(
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
         return Ok(());
     };
-    // `report` sorted them.
+    // `decide_report` sorted them.
     if known.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
         return Ok(());
     }
@@ -327,7 +327,7 @@ fn is_there(
 
 /// Returns an error if `tag` is unknown but close to a known tag. A typo would otherwise leave the
 /// column without the intended mask.
-fn is_no_slip(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
+fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
     let said = state.classifications.values().flat_map(|known| known.overrides.iter());
     let said = said.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);

@@ -21,11 +21,11 @@ pub(crate) fn set_environment(
     state: &ControlState,
     new: &Environment,
 ) -> Result<Vec<Event>, Refusal> {
-    check(&new.logins)?;
+    check_login_options(&new.logins)?;
     let known = state.environments.get(&new.name);
     if known.is_none() {
         let all = state.environments.keys().map(EnvironmentName::as_str);
-        confusable_names::is_distinct(new.name.as_str(), all)?;
+        confusable_names::check_distinct(new.name.as_str(), all)?;
     }
     // An environment is protected unless the command says otherwise, or it is older than the setting.
     let is_older = known.is_some_and(|known| known.protected.is_none());
@@ -38,7 +38,7 @@ pub(crate) fn set_environment(
         .collect())
 }
 
-fn check(logins: &LoginOptions) -> Result<(), Refusal> {
+fn check_login_options(logins: &LoginOptions) -> Result<(), Refusal> {
     let LoginOptions { certificates, oauth } = logins;
     if let Some(CertificateLogin { ca_pem, names: _ }) = certificates
         && ca_pem.len() > CLIENT_CA_BYTES_MAX
@@ -48,10 +48,10 @@ fn check(logins: &LoginOptions) -> Result<(), Refusal> {
             ca_pem.len()
         )));
     }
-    oauth.as_ref().map_or(Ok(()), issuer)
+    oauth.as_ref().map_or(Ok(()), check_issuer)
 }
 
-fn issuer(issuer: &OauthIssuer) -> Result<(), Refusal> {
+fn check_issuer(issuer: &OauthIssuer) -> Result<(), Refusal> {
     let OauthIssuer { url, scope } = issuer;
     let host = url.strip_prefix("https://").unwrap_or_default();
     let is_url = |byte: u8| byte.is_ascii_graphic() && !b"?#\"\\<>".contains(&byte);
@@ -75,33 +75,39 @@ mod tests {
 
     use super::*;
 
-    fn with(url: &str, scope: &str) -> Result<(), Refusal> {
-        check(&LoginOptions {
+    fn check_url_and_scope(url: &str, scope: &str) -> Result<(), Refusal> {
+        check_login_options(&LoginOptions {
             certificates: None,
             oauth: Some(OauthIssuer { url: url.into(), scope: scope.into() }),
         })
     }
 
     #[test]
-    fn an_issuer_has_an_address_and_a_scope() {
-        with("https://id.example/realms/a", "openid postgres").expect("control");
+    fn oauth_issuer_requires_a_valid_https_url_and_scope() {
+        check_url_and_scope("https://id.example/realms/a", "openid postgres").expect("control");
         for url in ["", "https://", "http://id.example", "https://id.example?x", "https://a b"] {
-            assert!(matches!(with(url, "openid"), Err(Refusal::Invalid(_))), "{url}");
+            assert!(
+                matches!(check_url_and_scope(url, "openid"), Err(Refusal::Invalid(_))),
+                "{url}"
+            );
         }
         for scope in ["", " ", "open\"id", "open\nid", "ö"] {
             assert!(
-                matches!(with("https://id.example", scope), Err(Refusal::Invalid(_))),
+                matches!(
+                    check_url_and_scope("https://id.example", scope),
+                    Err(Refusal::Invalid(_))
+                ),
                 "{scope}"
             );
         }
     }
 
     #[test]
-    fn certificates_are_bounded() {
+    fn oversized_client_ca_bundle_is_refused() {
         let with = |bytes| {
             let names = CertificateNames::Uri;
             let certificates = Some(CertificateLogin { ca_pem: "x".repeat(bytes), names });
-            check(&LoginOptions { certificates, oauth: None })
+            check_login_options(&LoginOptions { certificates, oauth: None })
         };
         with(CLIENT_CA_BYTES_MAX).expect("control");
         assert!(matches!(with(CLIENT_CA_BYTES_MAX + 1), Err(Refusal::Invalid(_))));

@@ -8,7 +8,7 @@ use writ_model::database_reference::{self, ReferenceError, qualified};
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
-use crate::decide::{CommandContext, needs, needs_edge, short};
+use crate::decide::{CommandContext, check_length, require_edge, require_member};
 use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -62,48 +62,52 @@ pub(crate) fn decide(
     let (actor, _) = by;
     match command {
         DatabaseCommand::SetEnvironment { environment } => {
-            needs(state, actor, &[GROUP_ADMINS])?;
+            require_member(state, actor, &[GROUP_ADMINS])?;
             login_methods::set_environment(state, environment)
         }
         DatabaseCommand::SetDatabase { database } => {
-            needs(state, actor, &[GROUP_ADMINS])?;
+            require_member(state, actor, &[GROUP_ADMINS])?;
             set_database(state, database)
         }
         DatabaseCommand::RemoveDatabase { name } => {
-            needs(state, actor, &[GROUP_ADMINS])?;
+            require_member(state, actor, &[GROUP_ADMINS])?;
             Ok(vec![Event::DatabaseRemoved { name: state.find_database(name)?.0.clone() }])
         }
         DatabaseCommand::ReportClassification { database, columns } => {
-            let (_, node) = needs_edge(state, actor)?;
-            classifications::report(state, node.environment.as_ref(), database, columns)
+            let (_, node) = require_edge(state, actor)?;
+            classifications::decide_report(state, node.environment.as_ref(), database, columns)
         }
         DatabaseCommand::OverrideClassification { database, column, tag, reason, ahead } => {
-            needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
+            require_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             let (key, _) = state.find_database(database)?;
-            classifications::say(state, key, (column, *ahead), tag.as_ref(), reason)
+            classifications::decide_override(state, key, (column, *ahead), tag.as_ref(), reason)
         }
         DatabaseCommand::ResetClassification { database, column } => {
-            needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
-            Ok(classifications::reset(state, state.find_database(database)?.0, column))
+            require_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
+            Ok(classifications::decide_reset(state, state.find_database(database)?.0, column))
         }
     }
 }
 
-pub(crate) fn environment_set(state: &mut ControlState, environment: &Environment) {
+pub(crate) fn apply_environment_set(state: &mut ControlState, environment: &Environment) {
     state.environments.insert(environment.name.clone(), environment.clone());
 }
 
-pub(crate) fn was_set(state: &mut ControlState, database: &Database, key: Option<&DatabaseKey>) {
+pub(crate) fn apply_database_set(
+    state: &mut ControlState,
+    database: &Database,
+    key: Option<&DatabaseKey>,
+) {
     let key = key.cloned().unwrap_or_else(|| DatabaseKey::of_first(&database.name));
     state.databases.insert(key, database.clone());
 }
 
-pub(crate) fn removed(state: &mut ControlState, name: &DatabaseKey) {
+pub(crate) fn apply_database_removed(state: &mut ControlState, name: &DatabaseKey) {
     state.databases.remove(name);
     state.classifications.remove(name);
 }
 
-pub(crate) fn known_environment(
+pub(crate) fn require_environment(
     state: &ControlState,
     name: &EnvironmentName,
 ) -> Result<(), Refusal> {
@@ -164,14 +168,14 @@ fn check_limited_login(database: &Database, kind: LoginKind) -> Result<(), Refus
     } else if !database.roles.is_empty() {
         "cannot be combined with --role; limit the privileges of those roles instead"
     } else {
-        return short(&what, &login.username);
+        return check_length(&what, &login.username);
     };
     Err(Refusal::Invalid(format!("{what} of database {} {problem}", database.name)))
 }
 
 fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>, Refusal> {
-    short("the owner", &database.owner)?;
-    known_environment(state, &database.environment)?;
+    check_length("the owner", &database.owner)?;
+    require_environment(state, &database.environment)?;
     if database.host.is_empty() || database.port == 0 || database.dbname.is_empty() {
         return Err(Refusal::Invalid(format!(
             "database {} needs a host, a port and the database name on the server",
@@ -213,14 +217,14 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
     let key = match state.database_in(&database.environment, &database.name) {
         Some((_, known)) if known == database => return Ok(Vec::new()),
         Some((key, _)) => key,
-        None => new_key(state, database)?,
+        None => new_database_key(state, database)?,
     };
     let key = Some(key).filter(|key| key.as_str() != database.name.as_str());
     Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
 }
 
 /// Checks that a database may be added, and returns its key.
-fn new_key(state: &ControlState, database: &Database) -> Result<DatabaseKey, Refusal> {
+fn new_database_key(state: &ControlState, database: &Database) -> Result<DatabaseKey, Refusal> {
     let name = database.name.as_str();
     if state.databases.len() >= DATABASES_MAX {
         return Err(Refusal::Conflict(format!(
@@ -241,6 +245,6 @@ fn new_key(state: &ControlState, database: &Database) -> Result<DatabaseKey, Ref
     if names().any(|known| known == name) {
         return Ok(later);
     }
-    confusable_names::is_distinct(name, names())?;
+    confusable_names::check_distinct(name, names())?;
     Ok(DatabaseKey::of_first(&database.name))
 }

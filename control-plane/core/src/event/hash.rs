@@ -13,7 +13,7 @@ pub struct EventHash(pub [u8; 32]);
 impl EventHash {
     /// The SHA-256 of `bytes`.
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn digest(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 }

@@ -269,7 +269,7 @@ impl Event {
 
     /// Returns the id of the approval that the event concerns, if any.
     #[must_use]
-    pub fn approval(&self) -> Option<&ApprovalId> {
+    pub fn approval_id(&self) -> Option<&ApprovalId> {
         match self {
             Self::ApprovalRequested { id, .. }
             | Self::ApprovalJoined { id, .. }

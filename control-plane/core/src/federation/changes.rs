@@ -2,31 +2,31 @@
 
 use writ_model::{PrincipalId, PrincipalKind, ProviderName, Timestamp};
 
-use super::memberships::regrant;
+use super::memberships::replace_mappings;
 use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
 use super::{ExternalAccount, Federation, not_found};
-use crate::decide::{CommandContext, needs};
+use crate::decide::{CommandContext, require_member};
 use crate::event::Event;
 use crate::identity::{administrators, principals};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 use crate::{GROUP_ADMINS, confusable_names};
 
-pub(super) fn add(
+pub(super) fn add_trust(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     trust: &Trust,
 ) -> Result<Vec<Event>, Refusal> {
-    administrators::in_person(state, actor)?;
-    check(state, trust)?;
+    administrators::require_human_admin(state, actor)?;
+    check_trust(state, trust)?;
     let federation = &state.credentials.federation;
-    if federation.has(trust) {
+    if federation.has_trust(trust) {
         return Ok(Vec::new());
     }
-    additions((state, at), trust)
+    add_trust_events((state, at), trust)
 }
 
-pub(super) fn bootstrap(
+pub(super) fn bootstrap_provider(
     state: &ControlState,
     at: Timestamp,
     name: &ProviderName,
@@ -34,20 +34,20 @@ pub(super) fn bootstrap(
     admin: &PrincipalId,
 ) -> Result<Vec<Event>, Refusal> {
     // Otherwise a changed configuration file could hand over an administrator who is in use.
-    if state.principals.len() != 1 || state.ever_logged_in(admin) {
+    if state.principals.len() != 1 || state.has_ever_logged_in(admin) {
         return Err(Refusal::Conflict("the cluster is already in use".to_owned()));
     }
-    principals::principal(state, admin)?;
+    principals::find_principal(state, admin)?;
     let trust = Trust::Provider { name: name.clone(), settings: settings.clone() };
-    check(state, &trust)?;
-    let mut events = additions((state, at), &trust)?;
+    check_trust(state, &trust)?;
+    let mut events = add_trust_events((state, at), &trust)?;
     events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
     Ok(events)
 }
 
 impl Federation {
     /// Returns true if `trust` is already in effect.
-    fn has(&self, trust: &Trust) -> bool {
+    fn has_trust(&self, trust: &Trust) -> bool {
         let provider = |name| self.providers.get(name);
         match trust {
             Trust::Provider { name, settings } => {
@@ -63,20 +63,20 @@ impl Federation {
             Trust::Link { provider: name, subject, user } => {
                 self.linked.contains_key(user)
                     && provider(name).is_some_and(|known| {
-                        self.user(&known.settings.issuer.url, subject) == Some(user)
+                        self.user_for_account(&known.settings.issuer.url, subject) == Some(user)
                     })
             }
         }
     }
 }
 
-fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
+fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
     let federation = &state.credentials.federation;
     match trust {
         Trust::Provider { name, settings } => {
             settings.check()?;
             let names = federation.providers.keys().map(ProviderName::as_str);
-            confusable_names::is_distinct(name.as_str(), names)?;
+            confusable_names::check_distinct(name.as_str(), names)?;
             // Names and issuers correspond one to one, so a mapping never moves to another issuer.
             let clash = federation.providers.iter().find(|(other, known)| {
                 (*other == name) != (known.settings.issuer.url == settings.issuer.url)
@@ -90,7 +90,7 @@ fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
         }
         Trust::Mapping { provider, mapping } => {
             federation.provider(provider)?;
-            principals::new_groups(state, &[mapping.group.clone()].into())?;
+            principals::add_missing_groups(state, &[mapping.group.clone()].into())?;
             check_text("the provider's group", &mapping.provider_group)
         }
         Trust::ScimToken { provider, hash } => {
@@ -101,14 +101,14 @@ fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             }
         }
         Trust::Workload { name: _, rule } => {
-            check_kind(state, &rule.service, PrincipalKind::Service)?;
+            check_principal_kind(state, &rule.service, PrincipalKind::Service)?;
             rule.check()
         }
         Trust::Link { provider, subject, user } => {
-            check_kind(state, user, PrincipalKind::User)?;
+            check_principal_kind(state, user, PrincipalKind::User)?;
             check_text("the subject", subject)?;
             let issuer = &federation.provider(provider)?.settings.issuer.url;
-            match federation.user(issuer, subject).filter(|owner| *owner != user) {
+            match federation.user_for_account(issuer, subject).filter(|owner| *owner != user) {
                 Some(owner) => Err(Refusal::Conflict(format!(
                     "this account at {provider} already belongs to {owner}"
                 ))),
@@ -118,15 +118,19 @@ fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
     }
 }
 
-fn check_kind(state: &ControlState, id: &PrincipalId, kind: PrincipalKind) -> Result<(), Refusal> {
+fn check_principal_kind(
+    state: &ControlState,
+    id: &PrincipalId,
+    kind: PrincipalKind,
+) -> Result<(), Refusal> {
     if id.kind() != kind {
         return Err(Refusal::Invalid(format!("{id} is not a {}", kind.as_str())));
     }
-    principals::principal(state, id).map(drop)
+    principals::find_principal(state, id).map(drop)
 }
 
 /// Returns the events that put a checked trust into effect.
-fn additions(
+fn add_trust_events(
     (state, at): (&ControlState, Timestamp),
     trust: &Trust,
 ) -> Result<Vec<Event>, Refusal> {
@@ -135,14 +139,14 @@ fn additions(
         Trust::Provider { .. } | Trust::ScimToken { .. } => {}
         Trust::Mapping { provider, mapping } => {
             // Policies can name the group before its first member logs in.
-            events.extend(principals::new_groups(state, &[mapping.group.clone()].into())?);
+            events.extend(principals::add_missing_groups(state, &[mapping.group.clone()].into())?);
             let provider = state.credentials.federation.provider(provider)?;
             let grants = provider.directory.members_for(mapping).into_iter().filter_map(|id| {
                 let account = state.credentials.federation.accounts.get(id)?;
                 let granted = account.granted.iter().chain([mapping]).cloned().collect();
                 (account.issuer == provider.settings.issuer.url).then_some((id, granted))
             });
-            events.extend(regrant(state, at, grants)?);
+            events.extend(replace_mappings(state, at, grants)?);
         }
         // The new rule may be narrower than the one that it replaces.
         Trust::Workload { name, .. } => {
@@ -155,12 +159,12 @@ fn additions(
     Ok(events)
 }
 
-pub(super) fn remove(
+pub(super) fn remove_trust(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     removal: &TrustRemoval,
 ) -> Result<Vec<Event>, Refusal> {
-    needs(state, actor, &[GROUP_ADMINS])?;
+    require_member(state, actor, &[GROUP_ADMINS])?;
     let federation = &state.credentials.federation;
     let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
     match removal {
@@ -206,5 +210,5 @@ fn withdraw_groups(
     let kept = |account: &ExternalAccount| {
         account.granted.iter().filter(|mapping| !is_withdrawn(mapping)).cloned().collect()
     };
-    regrant(state, at, accounts.map(|(id, account)| (id, kept(account))))
+    replace_mappings(state, at, accounts.map(|(id, account)| (id, kept(account))))
 }

@@ -33,9 +33,9 @@ pub struct Claims(pub Map<String, Value>);
 pub struct ClaimConditions(pub BTreeMap<String, String>);
 
 /// Finds a claim by its exact name, or else by a path such as `realm_access.roles`. Names can contain dots too.
-fn find<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+fn find_claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     let nested = |(name, value): (&String, &'a Value)| {
-        find(value.as_object()?, path.strip_prefix(name)?.strip_prefix('.')?)
+        find_claim(value.as_object()?, path.strip_prefix(name)?.strip_prefix('.')?)
     };
     claims.get(path).or_else(|| claims.iter().find_map(nested))
 }
@@ -47,7 +47,7 @@ struct ClaimedGroup {
 }
 
 impl ClaimedGroup {
-    fn plain(text: String) -> Self {
+    fn from_text(text: String) -> Self {
         Self { ids: vec![text.clone()], names: vec![text] }
     }
 
@@ -56,7 +56,7 @@ impl ClaimedGroup {
         let text = |value: &Value| {
             value.as_str().map(str::to_owned).or_else(|| value.as_number().map(ToString::to_string))
         };
-        let Value::Object(fields) = group else { return text(group).map(Self::plain) };
+        let Value::Object(fields) = group else { return text(group).map(Self::from_text) };
         let texts = |keys: &[&str]| -> Vec<_> {
             keys.iter().filter_map(|key| text(fields.get(*key)?)).collect()
         };
@@ -68,7 +68,7 @@ impl ClaimedGroup {
 
     /// Returns true if a mapping that refers to a name probably means an ID: it is this group's ID, or this group has it as a
     /// name in the form of its own ID.
-    fn takes_for_id(&self, value: &str) -> bool {
+    fn is_probably_id(&self, value: &str) -> bool {
         let is_number = |it: &str| it.bytes().all(|it| it.is_ascii_digit());
         let is_code =
             |it: &str| it.len() == value.len() && it.contains(|it: char| it.is_ascii_digit());
@@ -86,24 +86,24 @@ impl ClaimedGroup {
 }
 
 /// Returns true if `path` leads into a value that is not an object.
-fn is_obstructed(claims: &Map<String, Value>, path: &str) -> bool {
+fn path_hits_non_object(claims: &Map<String, Value>, path: &str) -> bool {
     claims.iter().any(|(name, value)| {
         let rest = path.strip_prefix(name).and_then(|it| it.strip_prefix('.'));
         rest.is_some_and(|rest| {
-            value.as_object().map_or(!value.is_null(), |it| is_obstructed(it, rest))
+            value.as_object().map_or(!value.is_null(), |it| path_hits_non_object(it, rest))
         })
     })
 }
 
 impl Claims {
     /// Returns true if the provider sent nothing in the place of a claim.
-    pub(super) fn lacks(&self, claim: &str) -> bool {
-        self.get(claim).is_none() && !is_obstructed(&self.0, claim)
+    pub(super) fn is_absent(&self, claim: &str) -> bool {
+        self.get(claim).is_none() && !path_hits_non_object(&self.0, claim)
     }
 
     /// Returns a claim, unless it is absent or null.
     fn get(&self, claim: &str) -> Option<&Value> {
-        find(&self.0, claim).filter(|it| !it.is_null())
+        find_claim(&self.0, claim).filter(|it| !it.is_null())
     }
 
     /// Returns a claim, if it is a string.
@@ -129,10 +129,10 @@ impl Claims {
 
     /// Returns the `sub` claim.
     pub fn subject(&self) -> Result<&str, Refusal> {
-        self.identifier("sub")
+        self.require_identifier("sub")
     }
 
-    fn identifier(&self, claim: &str) -> Result<&str, Refusal> {
+    fn require_identifier(&self, claim: &str) -> Result<&str, Refusal> {
         let is_valid = |subject: &&str| (1..=SUBJECT_BYTES_MAX).contains(&subject.len());
         let subject = self.text(claim).filter(is_valid);
         subject.ok_or_else(|| Refusal::Login(format!("the token has no valid `{claim}` claim")))
@@ -203,13 +203,13 @@ pub(crate) fn user_id_from_name(name: &str) -> Result<PrincipalId, IdError> {
 impl IdentityProvider {
     /// Returns the value that identifies the user at this provider.
     pub fn subject<'a>(&self, claims: &'a Claims) -> Result<&'a str, Refusal> {
-        claims.identifier(if self.settings.subject_is_oid { "oid" } else { "sub" })
+        claims.require_identifier(if self.settings.subject_is_oid { "oid" } else { "sub" })
     }
 
     /// Returns true if `claims` lacks a claim that a login may need. Some providers send these only
     /// from their UserInfo endpoint.
     #[must_use]
-    pub fn misses_claims(&self, claims: &Claims) -> bool {
+    pub fn lacks_login_claims(&self, claims: &Claims) -> bool {
         self.user_id(claims).is_err()
             || self.granted_mappings(claims).is_err()
             || self.settings.required_claims.first_unmet(claims).is_some()
@@ -240,7 +240,7 @@ impl IdentityProvider {
     }
 
     /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
-    fn groups_in(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
+    fn parse_groups(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
         let is_mapped = |text: &str| {
             self.mappings
                 .iter()
@@ -248,7 +248,7 @@ impl IdentityProvider {
         };
         match value {
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
-                self.groups_in(list.first()?)
+                self.parse_groups(list.first()?)
             }
             Value::Array(list) => list.iter().map(ClaimedGroup::parse).collect(),
             // Zitadel sends each role as a key.
@@ -257,7 +257,7 @@ impl IdentityProvider {
                     it.as_object().is_some_and(|it| it.values().all(Value::is_string))
                 }) =>
             {
-                Some(roles.keys().cloned().map(ClaimedGroup::plain).collect())
+                Some(roles.keys().cloned().map(ClaimedGroup::from_text).collect())
             }
             // This is either a list in one string, or one group that is named like such a list.
             Value::String(text)
@@ -282,19 +282,19 @@ impl IdentityProvider {
         if self.mappings.is_empty() {
             return Ok(BTreeSet::new());
         }
-        if claims.lacks(claim) {
+        if claims.is_absent(claim) {
             return Err(Refusal::Login(format!(
                 "the identity provider sent no `{claim}` claim; some providers omit it for a user with no groups or with too many. Ask an administrator to check your groups there"
             )));
         }
-        let groups = claims.get(claim).and_then(|it| self.groups_in(it)).ok_or_else(|| {
+        let groups = claims.get(claim).and_then(|it| self.parse_groups(it)).ok_or_else(|| {
             Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
         })?;
         let applies = |mapping: &&GroupMapping| {
             groups.iter().any(|it| it.is_mapped_by(&mapping.provider_group))
         };
         let mut mapped = self.mappings.iter().map(|it| &it.provider_group);
-        if let Some(id) = mapped.find(|value| groups.iter().any(|it| it.takes_for_id(value))) {
+        if let Some(id) = mapped.find(|value| groups.iter().any(|it| it.is_probably_id(value))) {
             return Err(Refusal::Login(format!(
                 "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{id}\" instead"
             )));

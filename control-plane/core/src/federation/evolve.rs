@@ -13,7 +13,7 @@ use crate::scim::ScimDirectory;
 use crate::state::ControlState;
 
 /// Applies a `TrustAdded` event.
-pub(crate) fn added(state: &mut ControlState, at: Timestamp, trust: &Trust) {
+pub(crate) fn apply_trust_added(state: &mut ControlState, at: Timestamp, trust: &Trust) {
     let federation = &mut state.credentials.federation;
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
@@ -42,16 +42,16 @@ pub(crate) fn added(state: &mut ControlState, at: Timestamp, trust: &Trust) {
             let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
             let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
             federation.linked.insert(user.clone(), ());
-            administrators::remember(state, at, &user, false);
+            administrators::record_admin_status(state, at, &user, false);
             // C6: a login key would keep working after the provider has disabled the account.
-            invitation::shut_out(state, &user);
-            account_set(state, &user, &account);
+            invitation::remove_login_credentials(state, &user);
+            store_account(state, &user, &account);
         }
     }
 }
 
 /// Applies a `TrustRemoved` event.
-pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
+pub(crate) fn apply_trust_removed(state: &mut ControlState, removal: &TrustRemoval) {
     let federation = &mut state.credentials.federation;
     match removal {
         TrustRemoval::Provider { name } => _ = federation.providers.remove(name),
@@ -73,14 +73,18 @@ fn set_scim_token(federation: &mut Federation, provider: &ProviderName, hash: Op
 }
 
 /// Applies a `FirstAdministratorNamed` event.
-pub(crate) fn named(state: &mut ControlState, provider: &ProviderName, id: &PrincipalId) {
+pub(crate) fn apply_first_admin_named(
+    state: &mut ControlState,
+    provider: &ProviderName,
+    id: &PrincipalId,
+) {
     if let Some(provider) = state.credentials.federation.providers.get_mut(provider) {
         provider.first_administrator = Some(id.clone());
     }
 }
 
 /// Applies an `ExternalAccountSet` event.
-pub(crate) fn account_changed(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ExternalAccountSet { id, account } = &envelope.event else { return };
     let is_unapproved = envelope.actor == crate::ActorName::System
         && state.remembered.rule.as_ref().is_some_and(|it| it.enabled);
@@ -88,15 +92,15 @@ pub(crate) fn account_changed(state: &mut ControlState, envelope: &EventEnvelope
     let gained =
         account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));
     let gained: Vec<_> =
-        gained.filter(|it| is_unapproved && !state.are_open([&it.group])).cloned().collect();
+        gained.filter(|it| is_unapproved && !state.are_open_groups([&it.group])).cloned().collect();
     state.credentials.federation.unapproved.update(id, |mappings| {
         mappings.retain(|it| account.granted.contains(it));
         mappings.extend(gained);
     });
-    account_set(state, id, account);
+    store_account(state, id, account);
 }
 
-fn account_set(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
+fn store_account(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
     let federation = &mut state.credentials.federation;
     if let Some(old) = federation.accounts.get(id) {
         federation.users.remove(&account_key(&old.issuer, &old.subject));

@@ -9,7 +9,7 @@ use writ_model::{
 };
 
 use super::claims::Claims;
-use super::memberships::{allowed_by_scim, groups_with};
+use super::memberships::{groups_after_mapping, mappings_allowed_by_scim};
 use super::trust::WorkloadRule;
 use super::{ExternalAccount, Federation, IdentityProvider};
 use crate::event::{Event, GATE_LEVEL};
@@ -44,15 +44,15 @@ pub(super) fn log_in_user(
             "your account may not use Writ: its `{claim}` claim does not have the required value"
         )));
     }
-    let id = match state.credentials.federation.user(issuer, subject) {
+    let id = match state.credentials.federation.user_for_account(issuer, subject) {
         Some(id) => id.clone(),
         None => unclaimed_id(state, (name, provider), claims)?,
     };
-    let mut granted = allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
+    let mut granted = mappings_allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
     // A guarded membership that only claims have confirmed ends when they no longer do.
     let unapproved = state.credentials.federation.unapproved.get(&id);
     granted.retain(|it| {
-        state.are_open([&it.group])
+        state.are_open_groups([&it.group])
             || unapproved.is_none_or(|all| !all.contains(it))
             || !state.needs_two_administrators(at)
     });
@@ -60,10 +60,10 @@ pub(super) fn log_in_user(
         // Provisioned groups make the claim optional.
         Err(_)
             if provider.directory.has_groups_of(&id)
-                && claims.lacks(&provider.settings.groups_claim) => {}
+                && claims.is_absent(&provider.settings.groups_claim) => {}
         claimed => granted.extend(claimed?),
     }
-    let groups = groups_with(state, &id, &granted);
+    let groups = groups_after_mapping(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
         state.actor(&id)?;
         principals::set_groups(state, at, &id, &groups)?
@@ -73,7 +73,7 @@ pub(super) fn log_in_user(
     let known = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if known.is_some() {
-        events.extend(check_name((state, at), (name, provider), &id, claims)?);
+        events.extend(check_name_at_provider((state, at), (name, provider), &id, claims)?);
     }
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
@@ -91,7 +91,7 @@ pub(super) fn log_in_user(
 /// Compares a user's name with the provider's, if SCIM or a link chose the user's account.
 ///
 /// C7: an administrator can give any name to an account of their own in these ways.
-fn check_name(
+fn check_name_at_provider(
     (state, at): (&ControlState, Timestamp),
     (name, provider): (&ProviderName, &IdentityProvider),
     id: &PrincipalId,
@@ -106,11 +106,11 @@ fn check_name(
     }
     let administrators =
         state.principals.keys().filter(|it| state.is_member(it, &[crate::GROUP_ADMINS]));
-    let mut suspects = holders.of_scim_tokens().chain(administrators).map(local_part);
+    let mut suspects = holders.scim_token_holders().chain(administrators).map(local_part);
     let mut hides = |own| suspects.any(|it| it == own && it != local_part(id));
     if !is_linked
         && state.needs_two_administrators(at)
-        && (!state.are_open(&state.groups_of(id))
+        && (!state.are_open_groups(&state.groups_of(id))
             || own.as_ref().is_none_or(|it| hides(local_part(it))))
     {
         let subject = provider.subject(claims)?;
@@ -136,7 +136,7 @@ fn unclaimed_id(
     // Different names can give the same ID, so compare the name too.
     let is_first = provider.first_administrator.as_ref() == Some(&id)
         && provider.user_name(claims)?.to_lowercase() == id.name()
-        && !state.ever_logged_in(&id);
+        && !state.has_ever_logged_in(&id);
     if is_first || !state.principals.contains_key(&id) {
         return Ok(id);
     }
@@ -170,7 +170,10 @@ impl WorkloadRule {
 impl Federation {
     /// Returns the workload rule that matches `claims`. Fails if none does, or if the matching
     /// rules name different services.
-    pub fn workload(&self, claims: &Claims) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
+    pub fn match_workload_rule(
+        &self,
+        claims: &Claims,
+    ) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
         let mut matching = self.workloads.iter().filter(|(_, rule)| rule.matches(claims));
         let first = matching.next().ok_or_else(|| no_workload_rule(claims))?;
         if matching.any(|(_, other)| other.service != first.1.service) {
@@ -210,7 +213,7 @@ pub(super) fn log_in_workload(
     }])
 }
 
-pub(super) fn end(
+pub(super) fn end_login(
     state: &ControlState,
     at: Timestamp,
     login: &str,

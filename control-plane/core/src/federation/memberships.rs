@@ -16,7 +16,7 @@ use crate::state::ControlState;
 
 /// Returns a user's groups after the mappings `granted` replace the previous ones. Groups that only
 /// an administrator assigned stay.
-pub(super) fn groups_with(
+pub(super) fn groups_after_mapping(
     state: &ControlState,
     id: &PrincipalId,
     granted: &BTreeSet<GroupMapping>,
@@ -34,7 +34,7 @@ pub(super) fn groups_with(
 /// Returns those of the mappings that may apply to a user on the word of SCIM.
 ///
 /// C7: an administrator has seen the SCIM token. It can keep a user in a guarded group, but cannot add one.
-pub(crate) fn allowed_by_scim(
+pub(crate) fn mappings_allowed_by_scim(
     state: &ControlState,
     at: Timestamp,
     id: &PrincipalId,
@@ -45,7 +45,7 @@ pub(crate) fn allowed_by_scim(
         groups.contains(&it.group) && account.is_some_and(|known| known.granted.contains(it))
     };
     mappings.retain(|it| {
-        state.are_open([&it.group]) || is_held(it) || !state.needs_two_administrators(at)
+        state.are_open_groups([&it.group]) || is_held(it) || !state.needs_two_administrators(at)
     });
     mappings
 }
@@ -108,7 +108,7 @@ impl ControlState {
 }
 
 /// Returns the event that ties newly assigned `groups` to SCIM if it asserts them, so that SCIM can end them.
-pub(crate) fn assigned(
+pub(crate) fn scim_assignment_event(
     state: &ControlState,
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
@@ -123,7 +123,7 @@ pub(crate) fn assigned(
 
 /// Returns the events that give each user exactly these mappings. Fails if no administrator would
 /// remain.
-pub(crate) fn regrant<'a>(
+pub(crate) fn replace_mappings<'a>(
     state: &ControlState,
     at: Timestamp,
     grants: impl IntoIterator<Item = (&'a PrincipalId, BTreeSet<GroupMapping>)>,
@@ -133,7 +133,7 @@ pub(crate) fn regrant<'a>(
         let account =
             state.credentials.federation.accounts.get(id).filter(|known| known.granted != granted);
         let Some(account) = account else { continue };
-        let groups = groups_with(state, id, &granted);
+        let groups = groups_after_mapping(state, id, &granted);
         if state.is_member(id, &[GROUP_ADMINS])
             && !groups.iter().any(|g| g.as_str() == GROUP_ADMINS)
         {

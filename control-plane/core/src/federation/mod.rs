@@ -18,7 +18,7 @@ use writ_model::{PrincipalId, ProviderName, Timestamp, WorkloadName};
 
 use self::claims::Claims;
 use self::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, WorkloadRule};
-use crate::decide::{CommandContext, needs_system};
+use crate::decide::{CommandContext, require_system};
 use crate::event::Event;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
@@ -105,7 +105,7 @@ impl Federation {
 
     /// Returns the user who has this account.
     #[must_use]
-    pub fn user(&self, issuer: &str, subject: &str) -> Option<&PrincipalId> {
+    pub fn user_for_account(&self, issuer: &str, subject: &str) -> Option<&PrincipalId> {
         self.users.get(&account_key(issuer, subject))
     }
 
@@ -126,27 +126,27 @@ pub(crate) fn decide(
 ) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
     match command {
-        FederationCommand::AddTrust { trust } => changes::add(state, by, trust),
-        FederationCommand::RemoveTrust { removal } => changes::remove(state, by, removal),
+        FederationCommand::AddTrust { trust } => changes::add_trust(state, by, trust),
+        FederationCommand::RemoveTrust { removal } => changes::remove_trust(state, by, removal),
         FederationCommand::BootstrapProvider { name, settings, admin } => {
-            needs_system(actor)?;
-            changes::bootstrap(state, at, name, settings, admin)
+            require_system(actor)?;
+            changes::bootstrap_provider(state, at, name, settings, admin)
         }
         FederationCommand::LogInUser { provider, claims, login } => {
-            needs_system(actor)?;
+            require_system(actor)?;
             login::log_in_user(state, at, provider, claims, login.as_deref())
         }
         FederationCommand::LogInWorkload { rule, claims, login } => {
-            needs_system(actor)?;
+            require_system(actor)?;
             login::log_in_workload(state, rule, claims, login)
         }
         FederationCommand::Provision { request } => {
-            needs_system(actor)?;
+            require_system(actor)?;
             scim::decide(state, at, request)
         }
         FederationCommand::EndLogin { login, usable_until } => {
-            needs_system(actor)?;
-            Ok(login::end(state, at, login, *usable_until))
+            require_system(actor)?;
+            Ok(login::end_login(state, at, login, *usable_until))
         }
     }
 }

@@ -9,7 +9,7 @@ use writ_model::{EventSeq, GroupName, PrincipalId, ProviderName, WorkloadName};
 
 use super::claims::ClaimConditions;
 use crate::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
-use crate::decide::short;
+use crate::decide::check_length;
 use crate::event::EventHash;
 use crate::refusal::Refusal;
 
@@ -127,7 +127,7 @@ pub(super) fn check_text(what: &str, text: &str) -> Result<(), Refusal> {
     if text.is_empty() {
         return Err(Refusal::Invalid(format!("{what} must not be empty")));
     }
-    short(what, text)
+    check_length(what, text)
 }
 
 impl TokenIssuer {
@@ -173,9 +173,15 @@ impl ProviderSettings {
         self.issuer.check()?;
         check_text("the client ID", &self.client_id)?;
         check_text("the groups claim", &self.groups_claim)?;
-        short("the client secret", self.sealed_client_secret.as_deref().unwrap_or_default())?;
-        short("the list of scopes", &self.scopes.join(" "))?;
-        short("the authorization parameters", &format!("{:?}", self.authorization_parameters))?;
+        check_length(
+            "the client secret",
+            self.sealed_client_secret.as_deref().unwrap_or_default(),
+        )?;
+        check_length("the list of scopes", &self.scopes.join(" "))?;
+        check_length(
+            "the authorization parameters",
+            &format!("{:?}", self.authorization_parameters),
+        )?;
         if let Some(name) =
             OWN_PARAMETERS.split(' ').find(|it| self.authorization_parameters.contains_key(*it))
         {

@@ -43,7 +43,7 @@ impl ControlState {
 
 /// Returns true if `name` belonged to a different key in a different environment. That node's
 /// records are stored under the name, and a new holder could add to them (C6).
-pub(crate) fn was_elsewhere(
+pub(crate) fn was_in_other_environment(
     state: &ControlState,
     name: &EdgeId,
     key: &EventHash,
@@ -55,7 +55,7 @@ pub(crate) fn was_elsewhere(
 
 /// Records the departure of the current holder of `name`. `comes` is the key that holds the name
 /// next, if any. Call this before the event changes `state.nodes`.
-pub(crate) fn note(
+pub(crate) fn record_departure(
     state: &mut ControlState,
     event: EventSeq,
     name: &EdgeId,

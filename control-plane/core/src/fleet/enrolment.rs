@@ -7,8 +7,8 @@ use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::{FleetNode, JoinToken, departure, host_names};
 use crate::confusable_names;
-use crate::databases::known_environment;
-use crate::decide::needs_node;
+use crate::databases::require_environment;
+use crate::decide::require_node;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -21,7 +21,7 @@ impl FleetNode {
     /// before names were bound to keys matches any holder of its certificate, until it renews the
     /// certificate.
     #[must_use]
-    pub fn is_held_by(&self, key: &EventHash) -> bool {
+    pub fn is_bound_to_key(&self, key: &EventHash) -> bool {
         self.key.is_none_or(|own| own == *key)
     }
 }
@@ -34,7 +34,7 @@ impl ControlState {
         if token.expires_at <= at {
             return Err(Refusal::JoinToken("has expired"));
         }
-        if !token.by.as_ref().is_none_or(|by| self.answers_for_what_it_gave(by)) {
+        if !token.by.as_ref().is_none_or(|by| self.is_issuer_authorized(by)) {
             return Err(Refusal::JoinToken(
                 "was issued by someone who is no longer an administrator",
             ));
@@ -43,7 +43,10 @@ impl ControlState {
     }
 }
 
-fn place(kind: NodeKind, environment: Option<&EnvironmentName>) -> Result<(), Refusal> {
+fn check_kind_environment(
+    kind: NodeKind,
+    environment: Option<&EnvironmentName>,
+) -> Result<(), Refusal> {
     match (kind, environment) {
         (NodeKind::Edge, None) => {
             Err(Refusal::Invalid("an edge serves one environment; specify which".to_owned()))
@@ -70,15 +73,15 @@ pub(crate) fn issue_join_token(
     asked: &JoinTokenParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let JoinTokenParams { hash, kind, environment, expires_at, replaces } = *asked;
-    place(kind, environment)?;
+    check_kind_environment(kind, environment)?;
     if let Some(environment) = environment {
-        known_environment(state, environment)?;
+        require_environment(state, environment)?;
     }
     if expires_at > at.plus(JOIN_TOKEN_VALID_MAX) {
         return Err(Refusal::Invalid("a join token is valid for at most 7 days".to_owned()));
     }
     if let Some(name) = replaces {
-        may_be_replaced(state, name, kind, environment)?;
+        check_replaceable(state, name, kind, environment)?;
     }
     let (environment, replaces) = (environment.cloned(), replaces.cloned());
     Ok(vec![Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }])
@@ -86,13 +89,13 @@ pub(crate) fn issue_join_token(
 
 /// Checks that the node to be replaced exists with this kind and environment. Otherwise the token
 /// would only fail later, on the node.
-fn may_be_replaced(
+fn check_replaceable(
     state: &ControlState,
     name: &EdgeId,
     kind: NodeKind,
     environment: Option<&EnvironmentName>,
 ) -> Result<(), Refusal> {
-    let node = state.nodes.get(name).ok_or_else(|| unknown(name))?;
+    let node = state.nodes.get(name).ok_or_else(|| unknown_node(name))?;
     if node.kind == kind && node.environment.as_ref() == environment {
         return Ok(());
     }
@@ -103,7 +106,7 @@ fn may_be_replaced(
     )))
 }
 
-pub(crate) fn unknown(name: &EdgeId) -> Refusal {
+pub(crate) fn unknown_node(name: &EdgeId) -> Refusal {
     Refusal::NotFound { what: "node", name: name.to_string(), list: "writ edges list" }
 }
 
@@ -131,8 +134,8 @@ pub(crate) fn enroll(
     if token.replaces.as_ref().is_some_and(|replaced| replaced != name) {
         return Err(Refusal::JoinToken("was issued to replace a different node"));
     }
-    let host_names = host_names::checked(host_names)?;
-    may_be_called(state, name, &key, token)?;
+    let host_names = host_names::validate(host_names)?;
+    check_name_ownership(state, name, &key, token)?;
     Ok(vec![
         Event::JoinTokenUsed { hash: *token_hash },
         Event::NodeEnrolled {
@@ -152,9 +155,9 @@ pub(crate) fn renew(
     certificate_expires_at: Timestamp,
     key: EventHash,
 ) -> Result<Vec<Event>, Refusal> {
-    let (name, node) = needs_node(state, actor)?;
+    let (name, node) = require_node(state, actor)?;
     // C6: brief access to the certificate must not be enough to take over the name.
-    if !node.is_held_by(&key) {
+    if !node.is_bound_to_key(&key) {
         return Err(Refusal::Conflict(format!(
             "{name} is enrolled with another key; changing its key requires a join token: `writ join-token … --replace {name}`"
         )));
@@ -165,7 +168,7 @@ pub(crate) fn renew(
 
 /// Checks that a new node may use `name`. It must not resemble an existing node's name, or contain
 /// a colon, which marks record sources outside the fleet.
-fn is_free(state: &ControlState, name: &EdgeId) -> Result<(), Refusal> {
+fn check_new_node_name(state: &ControlState, name: &EdgeId) -> Result<(), Refusal> {
     let text = name.as_str();
     if text.contains(':') {
         return Err(Refusal::Invalid(format!(
@@ -178,7 +181,7 @@ fn is_free(state: &ControlState, name: &EdgeId) -> Result<(), Refusal> {
             "{like} already exists; choose a name other than {name}"
         )));
     }
-    confusable_names::is_distinct(text, known())
+    confusable_names::check_distinct(text, known())
 }
 
 /// Checks that `key` may enrol under `name` (C6).
@@ -186,19 +189,19 @@ fn is_free(state: &ControlState, name: &EdgeId) -> Result<(), Refusal> {
 /// A token for a new node cannot take over an existing name, and with it the right to write that
 /// node's records. A node may re-enrol with its current key, but not with another kind or
 /// environment.
-fn may_be_called(
+fn check_name_ownership(
     state: &ControlState,
     name: &EdgeId,
     key: &EventHash,
     token: &JoinToken,
 ) -> Result<(), Refusal> {
     let Some(known) = state.nodes.get(name) else {
-        if departure::was_elsewhere(state, name, key, token.environment.as_ref()) {
+        if departure::was_in_other_environment(state, name, key, token.environment.as_ref()) {
             return Err(Refusal::Conflict(format!(
                 "{name} was used by a machine in another environment, and its records still carry that name; choose another name"
             )));
         }
-        return is_free(state, name);
+        return check_new_node_name(state, name);
     };
     if known.kind != token.kind || known.environment != token.environment {
         return Err(Refusal::Conflict(format!(

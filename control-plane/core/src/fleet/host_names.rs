@@ -13,7 +13,7 @@ pub const HOST_NAME_BYTES_MAX: usize = 253;
 /// Returns the canonical form of `name`: lower case without a trailing dot, or the standard
 /// notation of an IP address.
 #[must_use]
-pub fn canonical(name: &str) -> String {
+pub fn canonicalize(name: &str) -> String {
     let name = name.trim_end_matches('.');
     match name.parse::<IpAddr>() {
         Ok(address) => address.to_canonical().to_string(),
@@ -30,14 +30,14 @@ pub fn is_loopback(canonical: &str) -> bool {
 
 /// Validates the host names for a node's certificate, and returns them in canonical form without
 /// duplicates.
-pub fn checked(names: &[String]) -> Result<Vec<String>, Refusal> {
+pub fn validate(names: &[String]) -> Result<Vec<String>, Refusal> {
     if names.is_empty() || names.len() > HOST_NAMES_MAX {
         return Err(Refusal::Invalid(format!("a node must have 1 to {HOST_NAMES_MAX} host names")));
     }
     let mut all = Vec::with_capacity(names.len());
     for name in names {
-        let canonical = canonical(name);
-        if !is_host(&canonical) {
+        let canonical = canonicalize(name);
+        if !is_valid_host(&canonical) {
             let shown: String = name.chars().take(HOST_NAME_BYTES_MAX).collect();
             return Err(Refusal::Invalid(format!(
                 "invalid host name `{shown}`: expected an IP address, or letters, digits, hyphens and dots, \
@@ -51,7 +51,7 @@ pub fn checked(names: &[String]) -> Result<Vec<String>, Refusal> {
     Ok(all)
 }
 
-fn is_host(canonical: &str) -> bool {
+fn is_valid_host(canonical: &str) -> bool {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let is_name = !canonical.is_empty() && canonical.chars().all(letter);
     canonical.len() <= HOST_NAME_BYTES_MAX && (is_name || canonical.parse::<IpAddr>().is_ok())
@@ -62,20 +62,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_tls_takes_for_the_same_is_the_same() {
+    fn equivalent_host_names_have_one_canonical_form() {
         for name in ["cp.example", "CP.example", "cp.example.", "Cp.ExAmPlE."] {
-            assert_eq!(canonical(name), "cp.example", "{name}");
+            assert_eq!(canonicalize(name), "cp.example", "{name}");
         }
-        assert_eq!(canonical("2001:DB8:0::1"), "2001:db8::1");
-        assert_eq!(canonical("::ffff:10.0.0.1"), "10.0.0.1");
+        assert_eq!(canonicalize("2001:DB8:0::1"), "2001:db8::1");
+        assert_eq!(canonicalize("::ffff:10.0.0.1"), "10.0.0.1");
         for name in ["localhost", "LOCALHOST.", "127.0.0.1", "::1"] {
-            assert!(is_loopback(&canonical(name)), "{name}");
+            assert!(is_loopback(&canonicalize(name)), "{name}");
         }
         assert!(!is_loopback("localhost.example"));
     }
 
     #[test]
-    fn a_node_serves_under_plain_names() {
+    fn host_names_are_deduplicated_and_invalid_ones_refused() {
         let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         let good = names(&[
             "DB-1.example.",
@@ -85,12 +85,12 @@ mod tests {
             "::1",
             "xn--bcher-kva.example",
         ]);
-        let kept = checked(&good).expect("ordinary names");
+        let kept = validate(&good).expect("ordinary names");
         assert_eq!(kept, ["db-1.example", "db_2", "10.0.0.1", "::1", "xn--bcher-kva.example"]);
         for bad in ["", ".", "*.example", "a b", "b\u{fc}cher.example", "a/b", &"x".repeat(254)] {
-            assert!(matches!(checked(&names(&[bad])), Err(Refusal::Invalid(_))), "{bad}");
+            assert!(matches!(validate(&names(&[bad])), Err(Refusal::Invalid(_))), "{bad}");
         }
-        assert!(checked(&vec!["a".to_owned(); HOST_NAMES_MAX + 1]).is_err());
-        assert!(checked(&[]).is_err());
+        assert!(validate(&vec!["a".to_owned(); HOST_NAMES_MAX + 1]).is_err());
+        assert!(validate(&[]).is_err());
     }
 }

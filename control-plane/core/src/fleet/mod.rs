@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, EventSeq, Timestamp};
 
-use crate::decide::{CommandContext, needs, needs_edge, needs_node, needs_system, short};
+use crate::decide::{
+    CommandContext, check_length, require_edge, require_member, require_node, require_system,
+};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
@@ -163,11 +165,11 @@ pub(crate) fn decide(
     (actor, at): CommandContext<'_>,
     command: &FleetCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
+    let administers = || require_member(state, actor, &[GROUP_ADMINS]).map(drop);
     match command {
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
-            crate::identity::administrators::in_person(state, actor)?;
+            crate::identity::administrators::require_human_admin(state, actor)?;
             let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
             let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
             let asked = JoinTokenParams { hash, kind, environment, expires_at, replaces };
@@ -193,44 +195,44 @@ pub(crate) fn decide(
             enrolment::enroll(state, at, token_hash, &new)
         }
         FleetCommand::AdmitWorkload { hash, workload, members } => {
-            workloads::admit(state, (actor, at), *hash, workload, members)
+            workloads::admit_workload(state, (actor, at), *hash, workload, members)
         }
         FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew(state, actor, *certificate_expires_at, *key)
         }
         FleetCommand::RemoveNode { name } => {
             administers()?;
-            state.nodes.get(name).ok_or_else(|| enrolment::unknown(name))?;
+            state.nodes.get(name).ok_or_else(|| enrolment::unknown_node(name))?;
             Ok(vec![Event::NodeRemoved { name: name.clone() }])
         }
-        FleetCommand::PassEpoch { held, known } => {
-            needs_node(state, actor).map(|_| pass_epoch(state, at, *held, known.as_deref()))
+        FleetCommand::PassEpoch { held, known } => require_node(state, actor)
+            .map(|_| advance_epoch_past(state, at, *held, known.as_deref())),
+        FleetCommand::GoOnFromCopy => {
+            require_system(actor).map(|()| restore::restore_events(state))
         }
-        FleetCommand::GoOnFromCopy => needs_system(actor).map(|()| restore::restored(state)),
-        FleetCommand::NoteNodeAhead { node, held, is_declared } => {
-            needs_system(actor).map(|()| restore::node_ahead(state, at, node, *held, *is_declared))
-        }
+        FleetCommand::NoteNodeAhead { node, held, is_declared } => require_system(actor)
+            .map(|()| restore::node_ahead_events(state, at, node, *held, *is_declared)),
         FleetCommand::ReportDivergence { reason } => report_divergence(state, actor, reason),
         FleetCommand::ReportLogDiverged { source, reason } => {
-            needs_system(actor).map(|()| report_log_diverged(state, source, reason))
+            require_system(actor).map(|()| report_log_diverged(state, source, reason))
         }
         FleetCommand::KillSession { target, reason } => {
-            operations::kill(state, actor, target, reason)
+            operations::kill_session(state, actor, target, reason)
         }
         FleetCommand::DrainEdge { name, deadline, reason } => {
             administers()?;
-            operations::drain(state, at, name, *deadline, reason)
+            operations::drain_edge(state, at, name, *deadline, reason)
         }
         FleetCommand::ResumeEdge { name } => {
             administers()?;
-            operations::resume(state, name)
+            operations::resume_edge(state, name)
         }
     }
 }
 
 /// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's
 /// configuration.
-fn pass_epoch(
+fn advance_epoch_past(
     state: &ControlState,
     at: Timestamp,
     held: HeldConfigVersion,
@@ -238,7 +240,7 @@ fn pass_epoch(
 ) -> Vec<Event> {
     let adds_nothing = known.is_none() && state.log.lost.is_some() && held.epoch < state.epoch;
     if adds_nothing
-        || !restore::is_news(state, at, held)
+        || !restore::is_newest_version(state, at, held)
         || restore::needs_declaration(state, at, held)
     {
         return Vec::new();
@@ -247,8 +249,11 @@ fn pass_epoch(
     let has_policies = known.is_some_and(|known| known.environment.is_some());
     let event = Some(held.event.filter(|_| has_policies).unwrap_or_default());
     let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
-    events.extend(known.into_iter().flat_map(|known| reconcile::taken_away(state, at, known)));
-    events.extend(known.and_then(|known| reconcile::newer_policies(state, held.signed_at, known)));
+    events
+        .extend(known.into_iter().flat_map(|known| reconcile::revocation_events(state, at, known)));
+    events.extend(
+        known.and_then(|known| reconcile::adopt_newer_policies(state, held.signed_at, known)),
+    );
     events
 }
 
@@ -263,8 +268,8 @@ fn report_divergence(
     actor: &ActorName,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (name, node) = needs_edge(state, actor)?;
-    short("the reason", reason)?;
+    let (name, node) = require_edge(state, actor)?;
+    check_length("the reason", reason)?;
     // Log it once. A divergence does not resolve by itself.
     if node.diverged {
         return Ok(Vec::new());
@@ -272,7 +277,7 @@ fn report_divergence(
     Ok(vec![Event::RecordsDiverged { name: name.clone(), reason: reason.to_owned() }])
 }
 
-pub(crate) fn join_token_issued(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_join_token_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces } = &envelope.event
     else {
         return;
@@ -288,13 +293,13 @@ pub(crate) fn join_token_issued(state: &mut ControlState, envelope: &EventEnvelo
     state.join_tokens.insert(*hash, token);
 }
 
-pub(crate) fn enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::NodeEnrolled { name, kind, environment, host_names, certificate_expires_at, key } =
         &envelope.event
     else {
         return;
     };
-    departure::note(state, envelope.seq, name, *key);
+    departure::record_departure(state, envelope.seq, name, *key);
     let node = FleetNode {
         kind: *kind,
         environment: environment.clone(),
@@ -308,11 +313,11 @@ pub(crate) fn enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
     state.nodes.insert(name.clone(), node);
 }
 
-pub(crate) fn renewed(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_renewed(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::NodeRenewed { name, certificate_expires_at, key } = &envelope.event else { return };
     // Builds up to 0.1 let a renewal bring another key.
     if key.is_some() {
-        departure::note(state, envelope.seq, name, *key);
+        departure::record_departure(state, envelope.seq, name, *key);
     }
     if let Some(node) = state.nodes.get_mut(name) {
         node.certificate_expires_at = *certificate_expires_at;
@@ -320,13 +325,18 @@ pub(crate) fn renewed(state: &mut ControlState, envelope: &EventEnvelope) {
     }
 }
 
-pub(crate) fn removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) {
-    crate::notifications::forget_edge(state, name);
-    departure::note(state, event, name, None);
+pub(crate) fn apply_removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) {
+    crate::notifications::clear_edge_alerts(state, name);
+    departure::record_departure(state, event, name, None);
     state.nodes.remove(name);
 }
 
-pub(crate) fn diverged(state: &mut ControlState, actor: &ActorName, name: &EdgeId, reason: &str) {
+pub(crate) fn apply_diverged(
+    state: &mut ControlState,
+    actor: &ActorName,
+    name: &EdgeId,
+    reason: &str,
+) {
     if *actor == ActorName::System && reason == crate::restore::UNDECLARED {
         state.log.node_ahead = Some(name.clone());
     } else if *actor == ActorName::System {
@@ -336,7 +346,7 @@ pub(crate) fn diverged(state: &mut ControlState, actor: &ActorName, name: &EdgeI
     }
 }
 
-pub(crate) fn drained(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_drained(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::EdgeDrained { name, deadline, reason } = &envelope.event else { return };
     let by = envelope.actor.clone();
     if let Some(node) = state.nodes.get_mut(name) {
@@ -344,13 +354,13 @@ pub(crate) fn drained(state: &mut ControlState, envelope: &EventEnvelope) {
     }
 }
 
-pub(crate) fn resumed(state: &mut ControlState, name: &EdgeId) {
+pub(crate) fn apply_resumed(state: &mut ControlState, name: &EdgeId) {
     if let Some(node) = state.nodes.get_mut(name) {
         node.drain = None;
     }
 }
 
-pub(crate) fn join_token_used(state: &mut ControlState, hash: &EventHash) {
+pub(crate) fn apply_join_token_used(state: &mut ControlState, hash: &EventHash) {
     state.join_tokens.remove(hash);
-    workloads::token_used(state, hash, None);
+    workloads::record_token_use(state, hash, None);
 }

@@ -5,7 +5,7 @@ use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Times
 
 use super::FleetNode;
 use crate::GROUP_ADMINS;
-use crate::decide::{needs, short};
+use crate::decide::{check_length, require_member};
 use crate::event::{ActorName, Event, NodeKind};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -28,15 +28,15 @@ pub struct SessionToEnd {
 
 /// Returns the groups that may list and kill a database's sessions: the administrators and the
 /// owner group.
-fn answering_groups(database: Option<&Database>) -> Vec<&str> {
+fn session_admin_groups(database: Option<&Database>) -> Vec<&str> {
     [GROUP_ADMINS].into_iter().chain(database.map(|it| it.owner.as_str())).collect()
 }
 
 impl ControlState {
     /// Returns true if the principal is an administrator or is in the group that owns the database.
     #[must_use]
-    pub fn answers_for(&self, id: &PrincipalId, database: &Database) -> bool {
-        self.is_member(id, &answering_groups(Some(database)))
+    pub fn is_admin_or_owner(&self, id: &PrincipalId, database: &Database) -> bool {
+        self.is_member(id, &session_admin_groups(Some(database)))
     }
 
     /// Returns the database that `edge` serves under this name.
@@ -46,19 +46,26 @@ impl ControlState {
     }
 }
 
-pub(crate) fn kill(
+pub(crate) fn kill_session(
     state: &ControlState,
     actor: &ActorName,
     target: &SessionToEnd,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    said("the reason", reason)?;
-    needs(state, actor, &answering_groups(state.database_of_edge(&target.edge, &target.database)))?;
+    check_required_text("the reason", reason)?;
+    require_member(
+        state,
+        actor,
+        &session_admin_groups(state.database_of_edge(&target.edge, &target.database)),
+    )?;
     let SessionToEnd { session, edge, principal, database } = target.clone();
     Ok(vec![Event::SessionKilled { session, edge, principal, database, reason: reason.to_owned() }])
 }
 
-fn known_edge<'s>(state: &'s ControlState, name: &EdgeId) -> Result<&'s FleetNode, Refusal> {
+fn require_known_edge<'s>(
+    state: &'s ControlState,
+    name: &EdgeId,
+) -> Result<&'s FleetNode, Refusal> {
     let found = state.nodes.get(name).filter(|node| node.kind == NodeKind::Edge);
     found.ok_or_else(|| Refusal::NotFound {
         what: "edge",
@@ -67,15 +74,15 @@ fn known_edge<'s>(state: &'s ControlState, name: &EdgeId) -> Result<&'s FleetNod
     })
 }
 
-pub(crate) fn drain(
+pub(crate) fn drain_edge(
     state: &ControlState,
     at: Timestamp,
     name: &EdgeId,
     deadline: DurationMs,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    known_edge(state, name)?;
-    short("the reason", reason)?;
+    require_known_edge(state, name)?;
+    check_length("the reason", reason)?;
     if deadline > DRAIN_MAX {
         let hours = DRAIN_MAX.0 / 3_600_000;
         return Err(Refusal::Invalid(format!("the drain deadline must be at most {hours} hours")));
@@ -85,17 +92,17 @@ pub(crate) fn drain(
     Ok(vec![Event::EdgeDrained { name, deadline: at.plus(deadline), reason }])
 }
 
-pub(crate) fn resume(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
-    if known_edge(state, name)?.drain.is_none() {
+pub(crate) fn resume_edge(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
+    if require_known_edge(state, name)?.drain.is_none() {
         return Ok(Vec::new());
     }
     Ok(vec![Event::EdgeResumed { name: name.clone() }])
 }
 
 /// Checks that a required free-text field is neither blank nor too long.
-fn said(what: &str, text: &str) -> Result<(), Refusal> {
+fn check_required_text(what: &str, text: &str) -> Result<(), Refusal> {
     if text.trim().is_empty() {
         return Err(Refusal::Invalid(format!("{what} is empty; give one for the audit log")));
     }
-    short(what, text)
+    check_length(what, text)
 }

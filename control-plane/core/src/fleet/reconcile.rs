@@ -20,28 +20,36 @@ use crate::state::ControlState;
 /// token.
 const REVOKED_FOR: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
-fn administers(principal: &Principal) -> bool {
+fn is_enabled_admin(principal: &Principal) -> bool {
     !principal.disabled && principal.groups.iter().any(|group| group.as_str() == GROUP_ADMINS)
 }
 
 /// Returns the key of the database that has this name in the environment of `known`.
-fn key_of(state: &ControlState, known: &EdgeConfig, name: &DatabaseName) -> Option<DatabaseKey> {
+fn database_key(
+    state: &ControlState,
+    known: &EdgeConfig,
+    name: &DatabaseName,
+) -> Option<DatabaseKey> {
     Some(state.database_in(&known.environment.as_ref()?.name, name)?.0)
 }
 
 /// Returns events that remove from `state` the access which the newer configuration `known` no
 /// longer grants, and adopt its sensitive tags. Principals and databases added since
 /// the backup are not restored.
-pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig) -> Vec<Event> {
+pub(super) fn revocation_events(
+    state: &ControlState,
+    at: Timestamp,
+    known: &EdgeConfig,
+) -> Vec<Event> {
     let both = || {
         let there = |id: &PrincipalId| known.principals.get(id);
         state.principals.iter().filter_map(move |(id, here)| Some((here, there(id)?)))
     };
     // If no administrator would remain, spare the current ones, so that someone can repair the
     // state.
-    let spared = both().all(|(here, there)| !administers(here) || !administers(there));
+    let spared = both().all(|(here, there)| !is_enabled_admin(here) || !is_enabled_admin(there));
     let mut events = Vec::new();
-    for (here, there) in both().filter(|(here, _)| !spared || !administers(here)) {
+    for (here, there) in both().filter(|(here, _)| !spared || !is_enabled_admin(here)) {
         let id = &here.id;
         let disabled = there.disabled.then(|| principals::disable(state, id).unwrap_or_default());
         let disabled = disabled.unwrap_or_default();
@@ -65,15 +73,17 @@ pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig
     let out = known.departed.iter().filter(is_out);
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
     for (name, columns) in &known.classifications {
-        let key = key_of(state, known, name);
-        events.extend(key.iter().flat_map(|key| classifications::learn(state, key, columns)));
+        let key = database_key(state, known, name);
+        events.extend(
+            key.iter().flat_map(|key| classifications::adopt_sensitive_tags(state, key, columns)),
+        );
     }
     events
 }
 
 /// Returns the event that adopts the policies of `known`, if they differ and were signed after the
 /// log's last policy change. A node must not undo a change that was made after the restore.
-pub(super) fn newer_policies(
+pub(super) fn adopt_newer_policies(
     state: &ControlState,
     signed_at: Timestamp,
     known: &EdgeConfig,
@@ -87,9 +97,10 @@ pub(super) fn newer_policies(
 /// Returns the display names of the principals and databases that are in `known` but not in
 /// `state`. They must be added again.
 #[must_use]
-pub fn missing(state: &ControlState, known: &EdgeConfig) -> Vec<String> {
+pub fn missing_object_names(state: &ControlState, known: &EdgeConfig) -> Vec<String> {
     let people = known.principals.keys().filter(|id| !state.principals.contains_key(id));
-    let databases = known.databases.keys().filter(|name| key_of(state, known, name).is_none());
+    let databases =
+        known.databases.keys().filter(|name| database_key(state, known, name).is_none());
     let databases = databases.map(|name| format!("database {name}"));
     people.map(ToString::to_string).chain(databases).collect()
 }

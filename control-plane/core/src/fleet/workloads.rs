@@ -11,7 +11,7 @@ use writ_model::{DurationMs, EdgeId, EnvironmentName};
 
 use crate::cluster::{self, ClusterCommand};
 use crate::confusable_names;
-use crate::decide::{CommandContext, needs_system, short};
+use crate::decide::{CommandContext, check_length, require_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
@@ -69,16 +69,16 @@ pub struct WorkloadHistory {
 ///
 /// C6: a JWT enrolls one node, and a name is at most one member. A stolen copy of the JWT is therefore
 /// useless once its pod has enrolled.
-pub(super) fn admit(
+pub(super) fn admit_workload(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     hash: EventHash,
     workload: &VerifiedWorkload,
     members: &BTreeSet<u64>,
 ) -> Result<Vec<Event>, Refusal> {
-    needs_system(actor)?;
+    require_system(actor)?;
     let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
-    short("the subject", &subject)?;
+    check_length("the subject", &subject)?;
     let history = state.credentials.workloads.get(&name);
     if let WorkloadRole::ControlPlane { first } = &role
         && let Some(id) =
@@ -114,7 +114,7 @@ pub(super) fn admit(
 }
 
 /// Records an admission. It voids the workload's earlier join token.
-pub(crate) fn admitted(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_admitted(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::WorkloadAdmitted { hash, name, issued_at, .. } = &envelope.event else { return };
     let mut history =
         WorkloadHistory { hash: *hash, issued_at: *issued_at, used_up_to: None, member: None };
@@ -127,7 +127,7 @@ pub(crate) fn admitted(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 /// Records the use of a join token, if it was a workload's. `member` is a new control plane node's ID.
-pub(crate) fn token_used(state: &mut ControlState, hash: &EventHash, member: Option<u64>) {
+pub(crate) fn record_token_use(state: &mut ControlState, hash: &EventHash, member: Option<u64>) {
     let found = state.credentials.workloads.iter().find(|(_, history)| history.hash == *hash);
     if let Some(name) = found.map(|(name, _)| name.clone()) {
         state
@@ -144,7 +144,7 @@ fn create_environment(
     if state.environments.contains_key(name) {
         return Ok(None);
     }
-    confusable_names::is_distinct(
+    confusable_names::check_distinct(
         name.as_str(),
         state.environments.keys().map(EnvironmentName::as_str),
     )?;

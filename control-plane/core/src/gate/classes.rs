@@ -63,7 +63,7 @@ macro_rules! node_reports {
 ///
 /// C9: the match has no wildcard, so a new kind of event does not compile until it is listed.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
+pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
     match event {
         reductions!() | logins!() | node_reports!() => false,
         // Requests and break-glass have their own approvers.
@@ -79,11 +79,11 @@ pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
         // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
         Event::PrincipalAdded { principal } => {
             principal.id.kind() == PrincipalKind::Agent
-                || !state.are_open(&principal.groups)
+                || !state.are_open_groups(&principal.groups)
                 || state.environments.values().any(|it| it.logins.certificates.is_some())
         }
         Event::PrincipalGroupsSet { id, groups } => {
-            !state.are_open(groups.symmetric_difference(&state.groups_of(id)))
+            !state.are_open_groups(groups.symmetric_difference(&state.groups_of(id)))
         }
         // Revoking all of a user's tokens disables and enables the user in one command.
         Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|it| it.disabled),
@@ -95,16 +95,16 @@ pub(super) fn is_guarded(state: &ControlState, event: &Event) -> bool {
             .get(&environment.name)
             .is_some_and(|old| is_stricter(old, environment)),
         // It would lack its manual tags when it is added again.
-        Event::DatabaseRemoved { name } => manual_tags(state, name) > 0,
+        Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
         // A new tag ends the screening of the column for the readers of that tag.
         Event::ClassificationOverridden { database, classification: new } => {
             match new.tag.as_ref().map(Tag::as_str) {
                 None | Some(TRUSTED_TEXT) => true,
                 Some(UNTRUSTED_TEXT) => false,
-                Some(_) => !is_exempted(state, database, &new.column),
+                Some(_) => !is_marked_harmless(state, database, &new.column),
             }
         }
-        Event::ClassificationReset { database, column } => manual_tag(state, database, column)
+        Event::ClassificationReset { database, column } => override_tag(state, database, column)
             .flatten()
             .is_some_and(|it| it.as_str() != TRUSTED_TEXT),
         // Without the lake, nobody sees the audit records.
@@ -137,7 +137,7 @@ fn changes_only_open_groups(state: &ControlState, id: &PrincipalId, new: &Extern
     let ExternalAccount { issuer, subject, granted } = new;
     state.credentials.federation.accounts.get(id).is_some_and(|old| {
         (&old.issuer, &old.subject) == (issuer, subject)
-            && state.are_open(old.granted.symmetric_difference(granted).map(|it| &it.group))
+            && state.are_open_groups(old.granted.symmetric_difference(granted).map(|it| &it.group))
     })
 }
 
@@ -150,10 +150,11 @@ fn acts_for_its_issuer(state: &ControlState, token: &IssuedToken) -> bool {
 /// Leaving a group can lift a rule, and so can never joining it.
 fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool {
     match removal {
-        TrustRemoval::Mapping { mapping, .. } => !state.are_open([&mapping.group]),
+        TrustRemoval::Mapping { mapping, .. } => !state.are_open_groups([&mapping.group]),
         TrustRemoval::Provider { name } => {
             let provider = state.credentials.federation.providers.get(name);
-            !provider.is_some_and(|it| state.are_open(it.mappings.iter().map(|it| &it.group)))
+            !provider
+                .is_some_and(|it| state.are_open_groups(it.mappings.iter().map(|it| &it.group)))
         }
         TrustRemoval::Workload { .. }
         | TrustRemoval::ScimToken { .. }
@@ -178,7 +179,7 @@ fn is_stricter(old: &Environment, new: &Environment) -> bool {
 }
 
 /// Returns a column's override. The inner `None` marks it as harmless.
-pub(super) fn manual_tag<'s>(
+pub(super) fn override_tag<'s>(
     state: &'s ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -188,12 +189,12 @@ pub(super) fn manual_tag<'s>(
 }
 
 /// Returns true if a column is marked as harmless by hand, and so is neither masked nor screened.
-fn is_exempted(state: &ControlState, database: &DatabaseKey, column: &ColumnRef) -> bool {
-    manual_tag(state, database, column) == Some(None)
+fn is_marked_harmless(state: &ControlState, database: &DatabaseKey, column: &ColumnRef) -> bool {
+    override_tag(state, database, column) == Some(None)
 }
 
 /// Returns the number of a database's overrides that protect a column.
-pub(super) fn manual_tags(state: &ControlState, database: &DatabaseKey) -> usize {
+pub(super) fn count_protective_tags(state: &ControlState, database: &DatabaseKey) -> usize {
     let overrides =
         state.classifications.get(database).into_iter().flat_map(|it| it.overrides.iter());
     overrides.filter(|it| it.tag.as_ref().is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)).count()

@@ -8,7 +8,7 @@ use writ_model::config::{ColumnClassification, Database, Environment};
 use writ_model::text::counted;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
-use super::classes::{is_guarded, manual_tag, manual_tags};
+use super::classes::{count_protective_tags, needs_second_admin, override_tag};
 use crate::event::{Event, EventHash};
 use crate::federation::trust::{Trust, TrustRemoval};
 use crate::state::ControlState;
@@ -40,7 +40,7 @@ pub(super) struct Effect {
 
 impl Effect {
     /// Returns the effect that adds, changes or removes an object. `None` stands for no object.
-    fn of_object<T: Serialize>(object: String, old: Option<T>, new: Option<T>) -> Self {
+    fn for_object<T: Serialize>(object: String, old: Option<T>, new: Option<T>) -> Self {
         let verb = match (&old, &new) {
             (None, _) => "add",
             (_, None) => "remove",
@@ -51,13 +51,13 @@ impl Effect {
     }
 
     /// Returns an effect that its phrase describes in full. `basis` is the state that it depends on.
-    fn phrase(action: String, basis: impl Serialize) -> Self {
+    fn from_phrase(action: String, basis: impl Serialize) -> Self {
         Self { action, object: String::new(), old: json!(basis), new: json!(basis) }
     }
 
     /// Returns the settings that differ.
-    fn values(&self, object: &str) -> Vec<ChangedValue> {
-        let [old, new] = [&self.old, &self.new].map(|it| flatten("", it));
+    fn changed_values(&self, object: &str) -> Vec<ChangedValue> {
+        let [old, new] = [&self.old, &self.new].map(|it| flatten_settings("", it));
         let settings: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let value = |setting: &String| {
             let [old, new] = [&old, &new].map(|it| it.get(setting).cloned().unwrap_or_default());
@@ -73,35 +73,35 @@ impl Effect {
 }
 
 /// Returns the changed settings of all effects. Each further step on an object gets a heading of its own.
-pub(super) fn values(effects: &[Effect]) -> Vec<ChangedValue> {
+pub(super) fn all_changed_values(effects: &[Effect]) -> Vec<ChangedValue> {
     let mut steps = BTreeMap::new();
     let of_effect = |it: &Effect| match steps
         .entry(it.object.clone())
         .and_modify(|step| *step += 1)
         .or_insert(1)
     {
-        1 => it.values(&it.object),
-        step => it.values(&format!("{}, step {step}", it.object)),
+        1 => it.changed_values(&it.object),
+        step => it.changed_values(&format!("{}, step {step}", it.object)),
     };
     effects.iter().flat_map(of_effect).collect()
 }
 
 /// Quotes a text unless it is one plain word, so that it cannot imitate another value or line.
-fn quoted(text: &str) -> String {
+fn quote_if_needed(text: &str) -> String {
     let is_plain =
         !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic() && !b"\",".contains(&it));
     if is_plain { text.to_owned() } else { format!("{text:?}") }
 }
 
-fn shown(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => quoted(text),
-        Value::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(", "),
+        Value::String(text) => quote_if_needed(text),
+        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
         Value::Object(fields) => {
             let fields: Vec<_> = fields
                 .iter()
-                .map(|(name, it)| format!("{}: {}", quoted(name), shown(it)))
+                .map(|(name, it)| format!("{}: {}", quote_if_needed(name), format_value(it)))
                 .collect();
             format!("{{{}}}", fields.join(", "))
         }
@@ -110,14 +110,16 @@ fn shown(value: &Value) -> String {
 }
 
 /// Returns the text of each setting in `value`, by its path.
-fn flatten(path: &str, value: &Value) -> BTreeMap<String, String> {
-    let digest = |text: &str| String::from(EventHash::of(text.as_bytes()));
+fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
+    let digest = |text: &str| String::from(EventHash::digest(text.as_bytes()));
     let text = match (value, path) {
         (Value::Object(fields), _) => {
             let dot = if path.is_empty() { "" } else { "." };
             return fields
                 .iter()
-                .flat_map(|(name, it)| flatten(&format!("{path}{dot}{}", quoted(name)), it))
+                .flat_map(|(name, it)| {
+                    flatten_settings(&format!("{path}{dot}{}", quote_if_needed(name)), it)
+                })
                 .collect();
         }
         (Value::String(text), "sealed_target" | "sealed_client_secret") => {
@@ -126,15 +128,15 @@ fn flatten(path: &str, value: &Value) -> BTreeMap<String, String> {
         (Value::String(text), "issuer.ca_pem" | "logins.certificates.ca_pem") => {
             format!("the file with SHA-256 {}", digest(text))
         }
-        _ => shown(value),
+        _ => format_value(value),
     };
     [(path.trim_start_matches("sealed_").to_owned(), text)].into()
 }
 
 /// Returns the effect of `event`, or `None` if it only accompanies another event.
-pub(super) fn of(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
+pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
     let channel = |name, new| {
-        Effect::of_object(
+        Effect::for_object(
             format!("channel {name}"),
             state.channel(name).ok().map(|it| &it.channel),
             new,
@@ -142,61 +144,61 @@ pub(super) fn of(state: &ControlState, at: Timestamp, event: &Event) -> Option<E
     };
     Some(match event {
         Event::PoliciesApplied { files } => {
-            Effect::phrase("change the policy".to_owned(), (&state.policies, files))
+            Effect::from_phrase("change the policy".to_owned(), (&state.policies, files))
         }
         Event::PrincipalAdded { principal } => {
             let (id, groups) = (&principal.id, &principal.groups);
-            let action =
-                names(groups).map_or_else(|| format!("add {id}"), |it| format!("add {id} to {it}"));
+            let action = format_groups(groups)
+                .map_or_else(|| format!("add {id}"), |it| format!("add {id} to {it}"));
             let new = json!({ "name": principal.display_name, "groups": groups, "on_behalf_of": principal.on_behalf_of, "disabled": principal.disabled.then_some(true) });
             Effect { action, object: id.to_string(), old: Value::Null, new }
         }
-        Event::PrincipalGroupsSet { id, groups } => sets_groups(state, at, id, groups),
-        Event::PrincipalEnabled { id } => enables(state, at, id),
-        Event::PrincipalDisabled { id } => Effect::phrase(format!("disable {id}"), ()),
+        Event::PrincipalGroupsSet { id, groups } => set_groups_effect(state, at, id, groups),
+        Event::PrincipalEnabled { id } => enable_effect(state, at, id),
+        Event::PrincipalDisabled { id } => Effect::from_phrase(format!("disable {id}"), ()),
         Event::ClassificationOverridden { database, classification } => {
-            classifies(state, database, &classification.column, Some(classification))
+            classification_effect(state, database, &classification.column, Some(classification))
         }
         Event::ClassificationReset { database, column } => {
-            classifies(state, database, column, None)
+            classification_effect(state, database, column, None)
         }
-        Event::DatabaseSet { database, .. } => sets_database(state, database),
+        Event::DatabaseSet { database, .. } => set_database_effect(state, database),
         Event::DatabaseRemoved { name } => {
             let effect =
-                Effect::of_object(format!("database {name}"), state.databases.get(name), None);
-            let tags = counted(manual_tags(state, name) as u64, "manual tag");
+                Effect::for_object(format!("database {name}"), state.databases.get(name), None);
+            let tags = counted(count_protective_tags(state, name) as u64, "manual tag");
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
-        Event::EnvironmentSet { environment } => sets_environment(state, environment),
-        Event::TrustAdded { trust, .. } => adds_trust(state, trust),
-        Event::TrustRemoved { removal } => removes_trust(state, removal)?,
+        Event::EnvironmentSet { environment } => set_environment_effect(state, environment),
+        Event::TrustAdded { trust, .. } => add_trust_effect(state, trust),
+        Event::TrustRemoved { removal } => remove_trust_effect(state, removal)?,
         Event::ChannelSet { channel: new } => channel(&new.name, Some(new)),
         Event::ChannelRemoved { name } => channel(name, None),
-        Event::NodeRemoved { name } => Effect::phrase(
+        Event::NodeRemoved { name } => Effect::from_phrase(
             format!("remove the node {name}"),
             state.nodes.get(name).map(|it| it.key),
         ),
-        Event::EdgeResumed { name } => resumes(state, name),
-        Event::ApprovalRevoked { id, .. } => Effect::phrase(format!("revoke {id}"), ()),
+        Event::EdgeResumed { name } => resume_edge_effect(state, name),
+        Event::ApprovalRevoked { id, .. } => Effect::from_phrase(format!("revoke {id}"), ()),
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
-            Effect::phrase("turn off the two-administrator rule".to_owned(), ())
+            Effect::from_phrase("turn off the two-administrator rule".to_owned(), ())
         }
-        Event::TwoAdministratorOptionsSet { options } => Effect::of_object(
+        Event::TwoAdministratorOptionsSet { options } => Effect::for_object(
             "options of the two-administrator rule".to_owned(),
             Some(&state.rule_options),
             Some(options),
         ),
         Event::ExternalAccountSet { .. } => return None,
-        _ if !is_guarded(state, event) => return None,
-        _ => match issues_secret(state, at, event) {
-            Some(action) => Effect::phrase(action, ()),
-            None => Effect::of_object(format!("event {}", event.kind()), None, Some(event)),
+        _ if !needs_second_admin(state, event) => return None,
+        _ => match describe_new_secret(state, at, event) {
+            Some(action) => Effect::from_phrase(action, ()),
+            None => Effect::for_object(format!("event {}", event.kind()), None, Some(event)),
         },
     })
 }
 
 /// Describes a new secret without its value, which differs when the author collects it.
-fn issues_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<String> {
+fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<String> {
     // The lifetime is rounded, because it starts again at that time.
     let valid = |end: Timestamp| {
         format!("valid for up to {}", counted(end.since(at).0.div_ceil(DAY_MS).max(1), "day"))
@@ -204,20 +206,27 @@ fn issues_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<S
     Some(match event {
         Event::TokenIssued { token } => format!(
             "issue a token of {} for {}, {}",
-            member(state, &token.principal),
+            describe_principal(state, &token.principal),
             token.audience,
             valid(token.expires_at)
         ),
         Event::PasswordSet { id, environments, .. } => {
             let places: Vec<&str> = environments.iter().flatten().map(|it| it.as_str()).collect();
-            format!("set a password for {} in {}", member(state, id), places.join(" and "))
+            format!(
+                "set a password for {} in {}",
+                describe_principal(state, id),
+                places.join(" and ")
+            )
         }
         Event::InvitationIssued { principal, expires_at, .. } => {
-            let known =
-                if state.ever_logged_in(principal) { ", who already has an account" } else { "" };
+            let known = if state.has_ever_logged_in(principal) {
+                ", who already has an account"
+            } else {
+                ""
+            };
             format!(
                 "get an invitation for {}{known}, {}",
-                member(state, principal),
+                describe_principal(state, principal),
                 valid(*expires_at)
             )
         }
@@ -232,32 +241,33 @@ fn issues_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<S
     })
 }
 
-fn names<'g>(groups: impl IntoIterator<Item = &'g GroupName>) -> Option<String> {
+fn format_groups<'g>(groups: impl IntoIterator<Item = &'g GroupName>) -> Option<String> {
     groups.into_iter().map(ToString::to_string).reduce(|all, one| format!("{all} and {one}"))
 }
 
 /// Names a principal with its groups.
-fn member(state: &ControlState, id: &PrincipalId) -> String {
-    names(&state.groups_of(id)).map_or_else(|| id.to_string(), |it| format!("{id} (in {it})"))
+fn describe_principal(state: &ControlState, id: &PrincipalId) -> String {
+    format_groups(&state.groups_of(id))
+        .map_or_else(|| id.to_string(), |it| format!("{id} (in {it})"))
 }
 
 /// Returns a remark about the other people who would gain what `id` gains, or an empty text.
-fn holders(state: &ControlState, at: Timestamp, id: &PrincipalId) -> String {
+fn credential_holders_note(state: &ControlState, at: Timestamp, id: &PrincipalId) -> String {
     let all = state.describe_holders(id, at);
     if all.is_empty() { String::new() } else { format!(" ({})", all.join("; ")) }
 }
 
-fn sets_groups(
+fn set_groups_effect(
     state: &ControlState,
     at: Timestamp,
     id: &PrincipalId,
     new: &BTreeSet<GroupName>,
 ) -> Effect {
     let old = state.groups_of(id);
-    let joins = names(new.difference(&old)).map(|it| format!("add {id} to {it}"));
-    let leaves = names(old.difference(new)).map(|it| format!("remove {id} from {it}"));
-    let action =
-        joins.into_iter().chain(leaves).collect::<Vec<_>>().join(" and ") + &holders(state, at, id);
+    let joins = format_groups(new.difference(&old)).map(|it| format!("add {id} to {it}"));
+    let leaves = format_groups(old.difference(new)).map(|it| format!("remove {id} from {it}"));
+    let action = joins.into_iter().chain(leaves).collect::<Vec<_>>().join(" and ")
+        + &credential_holders_note(state, at, id);
     let is_disabled = state.principals.get(id).map(|it| it.disabled);
     let account = state.credentials.federation.accounts.get(id).map(|it| (&it.issuer, &it.subject));
     let [old, new] =
@@ -265,28 +275,32 @@ fn sets_groups(
     Effect { action, object: id.to_string(), old, new }
 }
 
-fn enables(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effect {
+fn enable_effect(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effect {
     let has_account = state.credentials.federation.accounts.contains_key(id);
     let mapped = if has_account { ", with all groups that their provider grants" } else { "" };
     let generation = state.principals.get(id).map(|it| it.token_generation);
     let [old, new] = [true, false].map(|it| json!({ "disabled": it, "generation": generation }));
     Effect {
-        action: format!("enable {}{mapped}{}", member(state, id), holders(state, at, id)),
+        action: format!(
+            "enable {}{mapped}{}",
+            describe_principal(state, id),
+            credential_holders_note(state, at, id)
+        ),
         object: id.to_string(),
         old,
         new,
     }
 }
 
-fn resumes(state: &ControlState, name: &writ_model::EdgeId) -> Effect {
+fn resume_edge_effect(state: &ControlState, name: &writ_model::EdgeId) -> Effect {
     let drain = state.nodes.get(name).and_then(|it| it.drain.as_ref());
     Effect {
         action: format!("let the edge {name} accept sessions again"),
-        ..Effect::of_object(format!("drain of {name}"), drain, None)
+        ..Effect::for_object(format!("drain of {name}"), drain, None)
     }
 }
 
-fn classifies(
+fn classification_effect(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -300,8 +314,10 @@ fn classifies(
         let source = if manual.is_some() { "manual" } else { "scan" };
         json!({ "tag": manual.or(detected).map(|it| it.map_or("harmless", Tag::as_str)), "source": source, "column": column, "reason": reason })
     };
-    let (object, new) =
-        (format!("{} in {database}", quoted(&column.to_string())), new.map(|it| it.tag.as_ref()));
+    let (object, new) = (
+        format!("{} in {database}", quote_if_needed(&column.to_string())),
+        new.map(|it| it.tag.as_ref()),
+    );
     let action = match new {
         None => format!("remove the manual tag of {object}"),
         Some(None) => format!("unmask {object}"),
@@ -310,15 +326,15 @@ fn classifies(
     Effect {
         action,
         object,
-        old: value(manual_tag(state, database, column), None),
+        old: value(override_tag(state, database, column), None),
         new: value(new, reason),
     }
 }
 
-fn sets_database(state: &ControlState, new: &Database) -> Effect {
+fn set_database_effect(state: &ControlState, new: &Database) -> Effect {
     let old = state.database_in(&new.environment, &new.name).map(|(_, it)| it);
     let mut effect =
-        Effect::of_object(format!("database {}/{}", new.environment, new.name), old, Some(new));
+        Effect::for_object(format!("database {}/{}", new.environment, new.name), old, Some(new));
     // Another name for a database has none of its manual tags, and escapes the rules that name it.
     let is_twin = |it: &&Database| {
         Some(*it) != old
@@ -332,25 +348,25 @@ fn sets_database(state: &ControlState, new: &Database) -> Effect {
     effect
 }
 
-fn sets_environment(state: &ControlState, new: &Environment) -> Effect {
+fn set_environment_effect(state: &ControlState, new: &Environment) -> Effect {
     let old = state.environments.get(&new.name);
     let value = |it: &Environment| {
         let Environment { name: _, staleness_max, when_stale, protected: _, logins } = it;
         json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": it.is_protected(), "logins": logins })
     };
     let mut effect =
-        Effect::of_object(format!("environment {}", new.name), old.map(value), Some(value(new)));
+        Effect::for_object(format!("environment {}", new.name), old.map(value), Some(value(new)));
     if !new.is_protected() && old.is_none_or(Environment::is_protected) {
         effect.action += " and make it unprotected";
     }
     effect
 }
 
-fn adds_trust(state: &ControlState, trust: &Trust) -> Effect {
+fn add_trust_effect(state: &ControlState, trust: &Trust) -> Effect {
     let federation = &state.credentials.federation;
     let issuer = |name| federation.providers.get(name).map(|it| &it.settings.issuer.url);
     match trust {
-        Trust::Provider { name, settings } => Effect::of_object(
+        Trust::Provider { name, settings } => Effect::for_object(
             format!("identity provider {name}"),
             federation.providers.get(name).map(|it| &it.settings),
             Some(settings),
@@ -358,25 +374,29 @@ fn adds_trust(state: &ControlState, trust: &Trust) -> Effect {
         Trust::Mapping { provider, mapping } => {
             let new =
                 json!({ "issuer": issuer(provider), "provider_group": mapping.provider_group });
-            Effect::of_object(
+            Effect::for_object(
                 format!("mapping from {provider} to {}", mapping.group),
                 None,
                 Some(new),
             )
         }
         Trust::Workload { name, rule } => {
-            let effect = Effect::of_object(
+            let effect = Effect::for_object(
                 format!("workload rule {name}"),
                 federation.workloads.get(name),
                 Some(rule),
             );
             Effect {
-                action: format!("{} for {}", effect.action, member(state, &rule.service)),
+                action: format!(
+                    "{} for {}",
+                    effect.action,
+                    describe_principal(state, &rule.service)
+                ),
                 ..effect
             }
         }
         Trust::Link { provider, subject, user } => Effect {
-            action: format!("link {} to an account at {provider}", member(state, user)),
+            action: format!("link {} to an account at {provider}", describe_principal(state, user)),
             object: format!("account of {user}"),
             old: json!(
                 federation
@@ -388,12 +408,15 @@ fn adds_trust(state: &ControlState, trust: &Trust) -> Effect {
         },
         Trust::ScimToken { provider, hash: _ } => {
             let old = federation.providers.get(provider).map(|it| it.directory.token);
-            Effect::phrase(format!("get a new SCIM token for {provider}"), (issuer(provider), old))
+            Effect::from_phrase(
+                format!("get a new SCIM token for {provider}"),
+                (issuer(provider), old),
+            )
         }
     }
 }
 
-fn removes_trust(state: &ControlState, removal: &TrustRemoval) -> Option<Effect> {
+fn remove_trust_effect(state: &ControlState, removal: &TrustRemoval) -> Option<Effect> {
     let federation = &state.credentials.federation;
     Some(match removal {
         TrustRemoval::Provider { name } => {
@@ -401,18 +424,20 @@ fn removes_trust(state: &ControlState, removal: &TrustRemoval) -> Option<Effect>
                 .providers
                 .get(name)
                 .map(|it| json!({ "issuer": it.settings.issuer.url, "mappings": it.mappings }));
-            Effect::of_object(format!("identity provider {name}"), old, None)
+            Effect::for_object(format!("identity provider {name}"), old, None)
         }
-        TrustRemoval::Mapping { provider, mapping } => Effect::of_object(
+        TrustRemoval::Mapping { provider, mapping } => Effect::for_object(
             format!("mapping from {provider} to {}", mapping.group),
             Some(mapping),
             None,
         ),
-        TrustRemoval::Workload { name } => {
-            Effect::of_object(format!("workload rule {name}"), federation.workloads.get(name), None)
-        }
+        TrustRemoval::Workload { name } => Effect::for_object(
+            format!("workload rule {name}"),
+            federation.workloads.get(name),
+            None,
+        ),
         TrustRemoval::ScimToken { provider } => {
-            Effect::phrase(format!("revoke the SCIM token of {provider}"), ())
+            Effect::from_phrase(format!("revoke the SCIM token of {provider}"), ())
         }
         TrustRemoval::Proposal { .. } => return None,
     })

@@ -8,12 +8,12 @@ pub mod options;
 
 use writ_model::{BindingDigest, Timestamp};
 
-use self::classes::is_guarded;
+use self::classes::needs_second_admin;
 use self::effects::ChangedValue;
 use crate::approvals::config_changes::{self, ConfigChange, Proposal};
 use crate::cluster::ClusterCommand;
 use crate::command::{Command, Submission};
-use crate::decide::seal;
+use crate::decide::chain_events;
 use crate::envelope::ChainError;
 use crate::event::{ActorName, Event, EventHash};
 use crate::federation::FederationCommand;
@@ -39,11 +39,11 @@ pub struct UnapprovedChange {
 /// Returns true if a principal needs a second administrator for `events`.
 #[must_use]
 pub fn needs_approval(state: &ControlState, at: Timestamp, events: &[Event]) -> bool {
-    events.iter().any(|it| is_guarded(state, it)) && state.needs_two_administrators(at)
+    events.iter().any(|it| needs_second_admin(state, it)) && state.needs_two_administrators(at)
 }
 
 /// Returns `events`, with the use of their approval if they need one. Fails if they have none.
-pub(crate) fn admit(
+pub(crate) fn enforce_approval(
     state: &ControlState,
     submission: &Submission,
     events: Vec<Event>,
@@ -53,11 +53,17 @@ pub(crate) fn admit(
         return Ok(events);
     }
     match actor {
-        ActorName::Principal(_) => {
-            config_changes::collect(state, *at, describe(state, submission, &events)?, events)
-        }
+        ActorName::Principal(_) => config_changes::consume_grant(
+            state,
+            *at,
+            describe_change(state, submission, &events)?,
+            events,
+        ),
         ActorName::System | ActorName::Node(_) => {
-            match events.iter().find(|it| is_guarded(state, it) && !is_exempt(state, command, it)) {
+            match events
+                .iter()
+                .find(|it| needs_second_admin(state, it) && !is_exempt(state, command, it))
+            {
                 None => Ok(events),
                 Some(event) => Err(Refusal::Conflict(format!(
                     "{actor} cannot cause the event {}; two administrators must make this change",
@@ -82,7 +88,7 @@ fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
         ) => true,
         // An administrator has seen the SCIM token, so it adds nobody to a guarded group.
         (Federation(Provision { .. }), Event::PrincipalGroupsSet { id, groups }) => {
-            state.are_open(groups.difference(&state.groups_of(id)))
+            state.are_open_groups(groups.difference(&state.groups_of(id)))
         }
         (
             Federation(Provision { .. }),
@@ -119,15 +125,15 @@ fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
 /// Describes the change that `events` make, including the parts that need no approval.
 ///
 /// Each event is described on the state that the earlier ones leave, so that a step cannot silently undo another.
-pub(crate) fn describe(
+pub(crate) fn describe_change(
     state: &ControlState,
     submission: &Submission,
     events: &[Event],
 ) -> Result<UnapprovedChange, Refusal> {
     let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
     let (mut current, mut effects) = (state.clone(), Vec::new());
-    for envelope in seal(state, submission, events.to_vec()).map_err(invalid)? {
-        effects.extend(effects::of(&current, submission.at, &envelope.event));
+    for envelope in chain_events(state, submission, events.to_vec()).map_err(invalid)? {
+        effects.extend(effects::event_effect(&current, submission.at, &envelope.event));
         current.apply(&envelope).map_err(invalid)?;
     }
     let (mut policies, mut proposal, mut step_up) =
@@ -155,10 +161,10 @@ pub(crate) fn describe(
         }
     }
     let bound = serde_json::json!([submission.actor, step_up, effects]).to_string();
-    let values = effects::values(&effects);
+    let values = effects::all_changed_values(&effects);
     let actions = effects.into_iter().map(|it| it.action).collect();
     let change =
         ConfigChange { actions, policies, proposal: Some(proposal), ..ConfigChange::default() };
-    let digest = BindingDigest(EventHash::of(bound.as_bytes()).0);
+    let digest = BindingDigest(EventHash::digest(bound.as_bytes()).0);
     Ok(UnapprovedChange { change, values, step_up, digest })
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::approval::access::OBSERVE_GROUP;
 use writ_model::{GroupName, PrincipalId};
 
-use crate::decide::needs;
+use crate::decide::require_member;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -37,7 +37,10 @@ impl Default for RuleOptions {
 
 impl ControlState {
     /// Returns true if none of `groups` is guarded.
-    pub(crate) fn are_open<'g>(&self, groups: impl IntoIterator<Item = &'g GroupName>) -> bool {
+    pub(crate) fn are_open_groups<'g>(
+        &self,
+        groups: impl IntoIterator<Item = &'g GroupName>,
+    ) -> bool {
         groups.into_iter().all(|it| self.rule_options.open_groups.contains(it))
     }
 
@@ -47,13 +50,13 @@ impl ControlState {
     }
 }
 
-pub(crate) fn set(
+pub(crate) fn set_options(
     state: &ControlState,
     actor: &ActorName,
     open_groups: Option<&BTreeSet<GroupName>>,
     step_up: Option<bool>,
 ) -> Result<Vec<Event>, Refusal> {
-    needs(state, actor, &[GROUP_ADMINS])?;
+    require_member(state, actor, &[GROUP_ADMINS])?;
     let old = &state.rule_options;
     let options = RuleOptions {
         open_groups: open_groups.unwrap_or(&old.open_groups).clone(),

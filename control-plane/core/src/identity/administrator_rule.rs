@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 use writ_model::{PrincipalId, PrincipalKind, Timestamp};
 
-use super::administrators::in_person;
+use super::administrators::require_human_admin;
 use crate::GROUP_ADMINS;
 use crate::command::Submission;
-use crate::decide::{CommandContext, seal};
+use crate::decide::{CommandContext, chain_events};
 use crate::event::{ActorName, Event};
 use crate::gate::options::RuleOptions;
 use crate::persistent_map::PersistentMap;
@@ -48,12 +48,13 @@ impl ControlState {
     /// Returns true if the two-administrator rule is on.
     #[must_use]
     pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
-        self.remembered.rule.as_ref().map_or_else(|| self.inherited_rule(at), |it| it.enabled)
+        self.remembered.rule.as_ref().map_or_else(|| self.infer_legacy_rule(at), |it| it.enabled)
     }
 
     /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
     pub(crate) fn is_person(&self, id: &PrincipalId) -> bool {
-        id.kind() == PrincipalKind::User && (id.name() != BOOTSTRAP_USER || !self.has_two_people())
+        id.kind() == PrincipalKind::User
+            && (id.name() != BOOTSTRAP_USER || !self.has_two_human_admins())
     }
 
     /// Iterates over the people in `admins` who can log in. This only informs users; the rule does not depend on it.
@@ -67,7 +68,7 @@ impl ControlState {
         })
     }
 
-    fn has_two_people(&self) -> bool {
+    fn has_two_human_admins(&self) -> bool {
         self.remembered.rule.as_ref().is_some_and(|it| it.enabled && !it.relies_on_bootstrap)
     }
 
@@ -79,22 +80,21 @@ impl ControlState {
 }
 
 /// Returns true for a person who is an administrator and has logged in.
-fn counts(state: &ControlState, id: &PrincipalId) -> bool {
+fn is_logged_in_human_admin(state: &ControlState, id: &PrincipalId) -> bool {
     id.name() != BOOTSTRAP_USER
         && (state.has_signed_in(id) || state.credentials.keys.contains_key(id))
         && state.is_member(id, &[GROUP_ADMINS])
 }
 
-fn is_one_of_two(state: &ControlState, id: &PrincipalId) -> bool {
-    counts(state, id)
-        && state
-            .principals
-            .keys()
-            .any(|other| counts(state, other) && !state.are_namesakes(id, other))
+fn is_one_of_two_admins(state: &ControlState, id: &PrincipalId) -> bool {
+    is_logged_in_human_admin(state, id)
+        && state.principals.keys().any(|other| {
+            is_logged_in_human_admin(state, other) && !state.are_likely_same_user(id, other)
+        })
 }
 
 /// Returns the event that stores the setting for the first time, unless it is stored.
-pub(crate) fn initial(state: &ControlState, at: Timestamp) -> Option<Event> {
+pub(crate) fn initial_setting_event(state: &ControlState, at: Timestamp) -> Option<Event> {
     let event = || Event::TwoAdministratorRuleSet {
         enabled: state.needs_two_administrators(at),
         cause: RuleChangeCause::Initial,
@@ -103,16 +103,17 @@ pub(crate) fn initial(state: &ControlState, at: Timestamp) -> Option<Event> {
 }
 
 /// Decides a command that sets the rule. An administrator who turns it off then needs an approval.
-pub(crate) fn set(
+pub(crate) fn set_rule(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     enabled: bool,
 ) -> Result<Vec<Event>, Refusal> {
-    let person = (*actor != ActorName::System).then(|| in_person(state, actor)).transpose()?;
+    let person =
+        (*actor != ActorName::System).then(|| require_human_admin(state, actor)).transpose()?;
     if state.needs_two_administrators(at) == enabled {
         return Ok(Vec::new());
     }
-    if enabled && !person.is_some_and(|id| is_one_of_two(state, id)) {
+    if enabled && !person.is_some_and(|id| is_one_of_two_admins(state, id)) {
         return Err(Refusal::Conflict("the rule needs you and another person to have logged in as administrators; add one first".to_owned()));
     }
     let cause = person.map_or(RuleChangeCause::Recovery, |_| RuleChangeCause::Command);
@@ -124,12 +125,12 @@ pub(crate) fn set(
 }
 
 /// Returns the event that turns the rule on, if `events` bring a second administrator.
-pub(crate) fn turned_on(
+pub(crate) fn auto_enable_event(
     state: &ControlState,
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
-    state.remembered.rule.as_ref().filter(|_| !state.has_two_people())?;
+    state.remembered.rule.as_ref().filter(|_| !state.has_two_human_admins())?;
     let users = events.iter().filter_map(|event| match event {
         Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
         Event::PrincipalGroupsSet { id, groups } => {
@@ -140,26 +141,26 @@ pub(crate) fn turned_on(
         }
         _ => None,
     });
-    let mut new = users.filter(|id| !counts(state, id)).peekable();
+    let mut new = users.filter(|id| !is_logged_in_human_admin(state, id)).peekable();
     new.peek()?;
     // If this fails, so does the command.
     let mut after = state.clone();
-    seal(state, submission, events.to_vec())
+    chain_events(state, submission, events.to_vec())
         .ok()?
         .iter()
         .try_for_each(|it| after.apply(it))
         .ok()?;
-    new.any(|id| is_one_of_two(&after, id)).then_some(Event::TwoAdministratorRuleSet {
+    new.any(|id| is_one_of_two_admins(&after, id)).then_some(Event::TwoAdministratorRuleSet {
         enabled: true,
         cause: RuleChangeCause::SecondAdministrator,
     })
 }
 
 /// Applies a `TwoAdministratorRuleSet` event.
-pub(crate) fn was_set(state: &mut ControlState, enabled: bool) {
+pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
     let is_inherited = enabled && state.remembered.rule.is_none();
     let relies_on_bootstrap =
-        is_inherited && !state.principals.keys().any(|id| is_one_of_two(state, id));
+        is_inherited && !state.principals.keys().any(|id| is_one_of_two_admins(state, id));
     let accounts =
         || state.credentials.federation.accounts.keys().map(|id| (id.clone(), ())).collect();
     let signed_in = state.remembered.rule.take().map_or_else(accounts, |it| it.signed_in);
@@ -167,7 +168,7 @@ pub(crate) fn was_set(state: &mut ControlState, enabled: bool) {
 }
 
 /// Applies a `LoggedIn` event.
-pub(crate) fn logged_in(state: &mut ControlState, id: &PrincipalId) {
+pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
     if let Some(rule) = state.remembered.rule.as_mut().filter(|_| id.kind() == PrincipalKind::User)
     {
         rule.signed_in.insert(id.clone(), ());

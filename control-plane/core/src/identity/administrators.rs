@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-use crate::decide::needs;
+use crate::decide::require_member;
 use crate::event::ActorName;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
@@ -34,7 +34,7 @@ fn is_recent(since: Timestamp, at: Timestamp) -> bool {
 }
 
 impl ControlState {
-    pub(crate) fn ever_logged_in(&self, id: &PrincipalId) -> bool {
+    pub(crate) fn has_ever_logged_in(&self, id: &PrincipalId) -> bool {
         self.credentials.keys.contains_key(id)
             || self.credentials.federation.accounts.contains_key(id)
             || self.remembered.people.contains_key(id)
@@ -43,7 +43,7 @@ impl ControlState {
     /// Returns true if `id` is an administrator with an account at an identity provider,
     /// or with a login key that is valid or expired less than a day ago. Key expiry is not an
     /// event, so its grace period is applied here.
-    fn administers(&self, id: &PrincipalId, at: Timestamp) -> bool {
+    fn is_active_admin(&self, id: &PrincipalId, at: Timestamp) -> bool {
         let keys = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         let has_key = keys.iter().any(|key| is_recent(key.expires_at, at));
         self.is_member(id, &[GROUP_ADMINS])
@@ -53,7 +53,7 @@ impl ControlState {
     /// Returns true if `by` is the system or is still an administrator. Invitations and join tokens
     /// are valid only while this holds for their issuer, so a former administrator leaves no back
     /// door (C6).
-    pub(crate) fn answers_for_what_it_gave(&self, by: &ActorName) -> bool {
+    pub(crate) fn is_issuer_authorized(&self, by: &ActorName) -> bool {
         match by {
             ActorName::Principal(id) => self.is_member(id, &[GROUP_ADMINS]),
             ActorName::System => true,
@@ -62,23 +62,23 @@ impl ControlState {
     }
 
     /// Returns the state of the rule in a log from an earlier version, which inferred it. The upgrade stores the result.
-    pub(super) fn inherited_rule(&self, at: Timestamp) -> bool {
+    pub(super) fn infer_legacy_rule(&self, at: Timestamp) -> bool {
         let remembered = self.remembered.administrators.iter();
         let remembered =
             remembered.filter(move |(_, since)| is_recent(**since, at)).map(|(id, _)| id);
         let users = self.credentials.keys.keys().chain(self.credentials.federation.accounts.keys());
-        let now = users.filter(move |id| self.administers(id, at));
+        let now = users.filter(move |id| self.is_active_admin(id, at));
         remembered.chain(now).collect::<std::collections::BTreeSet<_>>().len() > 1
     }
 }
 
 /// Returns the caller, or an error unless it is an administrator and a user. A service's
 /// or agent's token must not be enough to obtain users' credentials.
-pub(crate) fn in_person<'a>(
+pub(crate) fn require_human_admin<'a>(
     state: &ControlState,
     actor: &'a ActorName,
 ) -> Result<&'a PrincipalId, Refusal> {
-    let id = needs(state, actor, &[GROUP_ADMINS])?;
+    let id = require_member(state, actor, &[GROUP_ADMINS])?;
     if id.kind() == PrincipalKind::User {
         return Ok(id);
     }
@@ -87,14 +87,19 @@ pub(crate) fn in_person<'a>(
 }
 
 /// Returns true if any of `groups` makes decisions for others.
-pub(crate) fn are_deciding<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
+pub(crate) fn has_privileged_group<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
     groups.any(|group| DECIDING_GROUPS.contains(&group))
 }
 
 /// Records the current status of `id`. Call this before applying an event that may reduce it.
-pub(crate) fn remember(state: &mut ControlState, at: Timestamp, id: &PrincipalId, is_first: bool) {
+pub(crate) fn record_admin_status(
+    state: &mut ControlState,
+    at: Timestamp,
+    id: &PrincipalId,
+    is_first: bool,
+) {
     let (administers, logged_in) =
-        (is_first || state.administers(id, at), state.ever_logged_in(id));
+        (is_first || state.is_active_admin(id, at), state.has_ever_logged_in(id));
     let UserHistory { administrators, people, rule } = &mut state.remembered;
     administrators.retain(|_, since| is_recent(*since, at));
     if administers && rule.is_none() {

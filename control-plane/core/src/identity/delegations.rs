@@ -35,7 +35,7 @@ impl ControlState {
         &self,
         at: Timestamp,
     ) -> impl Iterator<Item = (&OutstandingToken, &IssuedDelegation)> {
-        self.credentials.tokens.given.values().filter_map(move |given| active(given, at))
+        self.credentials.tokens.given.values().filter_map(move |given| active_delegation(given, at))
     }
 
     /// Returns one active delegation, with its token.
@@ -45,7 +45,7 @@ impl ControlState {
         id: &DelegationId,
         at: Timestamp,
     ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
-        active(self.credentials.tokens.given.get(&id.to_string())?, at)
+        active_delegation(self.credentials.tokens.given.get(&id.to_string())?, at)
     }
 
     /// Returns the enabled agents. The one that `person` gets by default is first, if there is one:
@@ -61,7 +61,7 @@ impl ControlState {
     }
 }
 
-fn active(
+fn active_delegation(
     given: &OutstandingToken,
     at: Timestamp,
 ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
@@ -97,7 +97,7 @@ pub(super) fn start(
     } else if own >= DELEGATIONS_PER_PERSON_MAX {
         format!("{person} has {own} active delegations, the limit; end some with `writ agent stop`")
     } else {
-        tokens::check_room(state, (actor, at))?;
+        tokens::check_token_limits(state, (actor, at))?;
         return Ok(vec![Event::TokenIssued { token: token.clone() }]);
     };
     Err(Refusal::Invalid(problem))

@@ -49,12 +49,12 @@ pub struct CredentialHolders {
 }
 
 impl CredentialHolders {
-    fn of(&self, owner: &impl ToString) -> &[Holding] {
+    fn for_owner(&self, owner: &impl ToString) -> &[Holding] {
         self.by_owner.get(&owner.to_string()).map_or(&[], Vec::as_slice)
     }
 
     /// Returns everyone who has ever held a SCIM token. The users that it created outlive the token and its provider.
-    pub(crate) fn of_scim_tokens(&self) -> impl Iterator<Item = &PrincipalId> {
+    pub(crate) fn scim_token_holders(&self) -> impl Iterator<Item = &PrincipalId> {
         self.by_owner
             .values()
             .flatten()
@@ -78,12 +78,12 @@ impl CredentialHolders {
         });
     }
 
-    fn end(&mut self, owner: &impl ToString, credential: &Credential, at: Timestamp) {
+    fn set_end_time(&mut self, owner: &impl ToString, credential: &Credential, at: Timestamp) {
         let all = self.by_owner.get_mut(&owner.to_string()).into_iter().flatten();
         all.filter(|it| it.credential == *credential).for_each(|it| _ = it.ends.get_or_insert(at));
     }
 
-    fn forget(&mut self, owner: &impl ToString, is_selected: impl Fn(&Credential) -> bool) {
+    fn remove_where(&mut self, owner: &impl ToString, is_selected: impl Fn(&Credential) -> bool) {
         if let Some(all) = self.by_owner.get_mut(&owner.to_string()) {
             all.retain(|it| !is_selected(&it.credential));
         }
@@ -132,10 +132,10 @@ pub(crate) fn local_part(id: &PrincipalId) -> String {
 }
 
 impl ControlState {
-    fn holdings(&self, id: &PrincipalId, at: Timestamp) -> impl Iterator<Item = &Holding> {
+    fn active_holdings(&self, id: &PrincipalId, at: Timestamp) -> impl Iterator<Item = &Holding> {
         self.credentials
             .holders
-            .of(id)
+            .for_owner(id)
             .iter()
             .filter(move |it| it.ends.is_none_or(|ends| at < ends.plus(SESSION_OUTLASTS)))
     }
@@ -144,7 +144,7 @@ impl ControlState {
     #[must_use]
     pub fn describe_holders(&self, id: &PrincipalId, at: Timestamp) -> Vec<String> {
         let held = self
-            .holdings(id, at)
+            .active_holdings(id, at)
             .filter(|it| it.holder != *id)
             .map(|it| it.describe(&id.to_string()));
         let login = self.credentials.holders.login_names.get(id);
@@ -170,7 +170,7 @@ impl ControlState {
     }
 
     /// Returns `id`, the holders of its credentials, the holders of theirs, and so on.
-    fn people_behind<'s>(
+    fn transitive_holders<'s>(
         &'s self,
         id: &'s PrincipalId,
         at: Timestamp,
@@ -178,7 +178,7 @@ impl ControlState {
         let (mut found, mut next) = (BTreeSet::new(), vec![id]);
         while let Some(id) = next.pop() {
             if found.insert(id) {
-                next.extend(self.holdings(id, at).map(|it| &it.holder));
+                next.extend(self.active_holdings(id, at).map(|it| &it.holder));
             }
         }
         found
@@ -191,15 +191,15 @@ impl ControlState {
         b: &PrincipalId,
         at: Timestamp,
     ) -> bool {
-        let [a, b] = [a, b].map(|it| self.people_behind(it, at));
-        a.iter().any(|a| b.iter().any(|b| self.are_namesakes(a, b)))
+        let [a, b] = [a, b].map(|it| self.transitive_holders(it, at));
+        a.iter().any(|a| b.iter().any(|b| self.are_likely_same_user(a, b)))
     }
 
     /// Returns true if `a` and `b` are the same user, or are probably one person with two users.
     ///
     /// The second case is an invited user who also logs in with single sign-on, or a person with
     /// accounts at two providers. Only the name can reveal it: `ada` and `ada@example.com`.
-    pub(crate) fn are_namesakes(&self, a: &PrincipalId, b: &PrincipalId) -> bool {
+    pub(crate) fn are_likely_same_user(&self, a: &PrincipalId, b: &PrincipalId) -> bool {
         let issuer = |id| self.credentials.federation.accounts.get(id).map(|it| &it.issuer);
         let are_users = [a, b].iter().all(|id| id.kind() == PrincipalKind::User);
         let names = |id| [id].into_iter().chain(self.credentials.holders.login_names.get(id));
@@ -222,7 +222,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
             holders.add(&token.principal, by, Token, Some(token.expires_at))
         }
         Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
-        Event::PasswordRemoved { id, number } => holders.end(id, &Password(*number), at),
+        Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
         Event::InvitationUsed { hash, expires_at, confirmed, .. } => {
             if let Some(it) = invitations.get(hash).filter(|it| !confirmed.unwrap_or(it.confirmed))
             {
@@ -231,10 +231,10 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::InvitationConfirmed { hash } => {
             let users = keys.iter().filter(|(_, own)| own.iter().any(|it| it.invitation == *hash));
-            users.for_each(|(id, _)| holders.forget(id, |it| *it == LoginKey(*hash)));
+            users.for_each(|(id, _)| holders.remove_where(id, |it| *it == LoginKey(*hash)));
         }
         // This ends the user's keys, sessions and requests.
-        Event::PrincipalDisabled { id } => holders.forget(id, |it| matches!(it, LoginKey(_))),
+        Event::PrincipalDisabled { id } => holders.remove_where(id, |it| matches!(it, LoginKey(_))),
         Event::LoginNameDiffered { id, name } => {
             holders.login_names.insert(id.clone(), name.clone())
         }
@@ -247,17 +247,17 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                     if let Some(old) =
                         federation.workloads.get(name).filter(|it| it.service != rule.service)
                     {
-                        holders.end(&old.service, &WorkloadRule(name.clone()), at);
+                        holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
                     }
                     holders.add(&rule.service, by, WorkloadRule(name.clone()), None);
                 }
                 Trust::ScimToken { provider, .. } => {
-                    holders.end(provider, &ScimToken, at);
+                    holders.set_end_time(provider, &ScimToken, at);
                     holders.add(provider, by, ScimToken, None);
                 }
                 // A link replaces every other way to log in as the user.
                 Trust::Link { user, .. } => {
-                    holders.forget(user, |_| true);
+                    holders.remove_where(user, |_| true);
                     holders.login_names.remove(user);
                 }
                 Trust::Provider { .. } | Trust::Mapping { .. } => {}
@@ -265,12 +265,12 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::TrustRemoved { removal: TrustRemoval::Workload { name } } => {
             if let Some(old) = federation.workloads.get(name) {
-                holders.end(&old.service, &WorkloadRule(name.clone()), at);
+                holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
             }
         }
         Event::TrustRemoved {
             removal: TrustRemoval::Provider { name } | TrustRemoval::ScimToken { provider: name },
-        } => holders.end(name, &ScimToken, at),
+        } => holders.set_end_time(name, &ScimToken, at),
         _ => {}
     }
 }

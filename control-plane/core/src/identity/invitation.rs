@@ -102,9 +102,9 @@ pub(crate) fn invite(
     // The system (the control plane's own host) may invite too. This is the recovery path when no
     // administrator has a key.
     if *actor != ActorName::System {
-        administrators::in_person(state, actor)?;
+        administrators::require_human_admin(state, actor)?;
     }
-    principals::principal(state, id)?;
+    principals::find_principal(state, id)?;
     state.actor(id)?;
     if id.kind() != PrincipalKind::User {
         return Err(Refusal::Invalid(format!(
@@ -135,7 +135,7 @@ pub(crate) fn redeem(
     if known.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
     }
-    if !state.answers_for_what_it_gave(&known.by) {
+    if !state.is_issuer_authorized(&known.by) {
         return Err(Refusal::Invitation("was issued by someone who is no longer an administrator"));
     }
     if *actor != ActorName::Principal(known.principal.clone()) {
@@ -151,7 +151,9 @@ pub(crate) fn redeem(
         || known.by == *actor
         || !state.needs_two_administrators(at);
     let user = &known.principal;
-    if !confirmed && (state.ever_logged_in(user) || !state.are_open(&state.groups_of(user))) {
+    if !confirmed
+        && (state.has_ever_logged_in(user) || !state.are_open_groups(&state.groups_of(user)))
+    {
         return Err(Refusal::Invitation(
             "needs a second administrator's approval, because the two-administrator rule is now on",
         ));
@@ -173,7 +175,7 @@ pub(crate) fn issue_token(
     issued: &IssuedToken,
 ) -> Result<Vec<Event>, Refusal> {
     let id = &issued.principal;
-    principals::principal(state, id)?;
+    principals::find_principal(state, id)?;
     let chain = state.actor(id)?.chain;
     match id.kind() {
         PrincipalKind::User => {
@@ -181,14 +183,14 @@ pub(crate) fn issue_token(
                 "only {id} can get a token for {id}; invite them with `writ identities invite {id}`"
             )));
         }
-        PrincipalKind::Service => drop(administrators::in_person(state, actor)?),
+        PrincipalKind::Service => drop(administrators::require_human_admin(state, actor)?),
         PrincipalKind::Agent => {
             // An agent acts in the name of the principal at the end of its chain, however long the
             // chain is.
             let last = chain.last().map(|last| &last.id);
             match last.filter(|last| last.kind() == PrincipalKind::User) {
                 // The chain does not end in a user, so an administrator is responsible.
-                None => drop(administrators::in_person(state, actor)?),
+                None => drop(administrators::require_human_admin(state, actor)?),
                 Some(who) if ActorName::Principal(who.clone()) == *actor => {}
                 Some(who) => {
                     let needs = format!(
@@ -199,7 +201,7 @@ pub(crate) fn issue_token(
             }
         }
     }
-    tokens::check_room(state, (actor, at))?;
+    tokens::check_token_limits(state, (actor, at))?;
     Ok(vec![Event::TokenIssued { token: issued.clone() }])
 }
 
@@ -220,7 +222,7 @@ pub struct IssuedToken {
 }
 
 /// Applies an `InvitationIssued` event.
-pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
         return;
     };
@@ -235,14 +237,14 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 /// Applies an `InvitationConfirmed` event.
-pub(crate) fn confirmed(state: &mut ControlState, hash: &EventHash) {
+pub(crate) fn apply_confirmed(state: &mut ControlState, hash: &EventHash) {
     if let Some(known) = state.credentials.invitations.get_mut(hash) {
         (known.confirmed, known.approved) = (true, true);
     }
 }
 
 /// Applies an `InvitationUsed` event: replaces the invitation with a login key.
-pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationUsed { hash, key, expires_at, .. } = &envelope.event else {
         return;
     };
@@ -262,7 +264,7 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
 
 /// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
 /// (C6).
-pub(crate) fn shut_out(state: &mut ControlState, id: &PrincipalId) {
+pub(crate) fn remove_login_credentials(state: &mut ControlState, id: &PrincipalId) {
     state.credentials.keys.remove(id);
     state.credentials.invitations.retain(|_, known| known.principal != *id);
 }

@@ -6,7 +6,7 @@ use writ_model::config::TokenKey;
 use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, needs};
+use crate::decide::{CommandContext, require_member};
 use crate::event::{Event, EventHash};
 use crate::federation::memberships;
 use crate::refusal::Refusal;
@@ -98,10 +98,10 @@ pub(crate) fn decide(
     command: &IdentityCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
-    let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
+    let administers = || require_member(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
-    let in_person = || administrators::in_person(state, actor).map(drop);
-    let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::are_deciding(
+    let in_person = || administrators::require_human_admin(state, actor).map(drop);
+    let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::has_privileged_group(
         groups.iter().map(GroupName::as_str),
     ) {
         true => in_person(),
@@ -114,16 +114,16 @@ pub(crate) fn decide(
         }
         IdentityCommand::DisablePrincipal { id } => {
             administers()?;
-            Ok([principals::disable(state, id)?, scim::overridden(state, id)].concat())
+            Ok([principals::disable(state, id)?, scim::admin_override_events(state, id)].concat())
         }
         IdentityCommand::EnablePrincipal { id } => {
             administers()?;
-            Ok([principals::enable(state, id)?, scim::overridden(state, id)].concat())
+            Ok([principals::enable(state, id)?, scim::admin_override_events(state, id)].concat())
         }
         IdentityCommand::SetGroups { id, groups } => {
             gives_groups(groups)?;
             let mut events = principals::set_groups(state, at, id, groups)?;
-            events.extend(memberships::assigned(state, id, groups));
+            events.extend(memberships::scim_assignment_event(state, id, groups));
             Ok(events)
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
@@ -143,7 +143,7 @@ pub(crate) fn decide(
             None => invitation::issue_token(state, by, token),
         },
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
-        IdentityCommand::Review { accounts } => review::review(state, by, accounts),
+        IdentityCommand::Review { accounts } => review::decide_review(state, by, accounts),
         IdentityCommand::NoteRefused { command, reason, unnamed } => {
             Ok(vec![Event::CommandRefused {
                 command: command.clone(),
@@ -151,6 +151,6 @@ pub(crate) fn decide(
                 unnamed: *unnamed,
             }])
         }
-        IdentityCommand::EndTokens { id } => tokens::end_all(state, actor, id),
+        IdentityCommand::EndTokens { id } => tokens::revoke_all(state, actor, id),
     }
 }

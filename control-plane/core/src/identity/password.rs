@@ -11,8 +11,8 @@ use writ_model::ids::PrincipalKind;
 use writ_model::password::{PASSWORDS_MAX, SALT_BYTES};
 use writ_model::{EnvironmentName, PrincipalId, Timestamp};
 
-use super::principals::principal;
-use crate::databases::known_environment;
+use super::principals::find_principal;
+use crate::databases::require_environment;
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
 use crate::refusal::Refusal;
@@ -89,7 +89,7 @@ pub struct ServicePassword {
 impl ServicePassword {
     /// Returns true if the edges of `environment` receive the password's keys.
     #[must_use]
-    pub fn is_for(&self, environment: &EnvironmentName) -> bool {
+    pub fn is_for_environment(&self, environment: &EnvironmentName) -> bool {
         self.environments.as_ref().is_none_or(|all| all.contains(environment))
     }
 }
@@ -112,7 +112,7 @@ pub(crate) fn set(
     (salt, keys): (Salt, &SealedKeys),
     environments: &BTreeSet<EnvironmentName>,
 ) -> Result<Vec<Event>, Refusal> {
-    principal(state, id)?;
+    find_principal(state, id)?;
     if id.kind() != PrincipalKind::Service {
         return Err(Refusal::Invalid(format!(
             "only services have passwords, and {id} is not a service: users and agents get tokens with `writ login`"
@@ -124,11 +124,12 @@ pub(crate) fn set(
             keys.0.len()
         )));
     }
-    let environments = places(state, environments)?;
+    let environments = resolve_environments(state, environments)?;
     let known = state.passwords.get(id);
     if let Some(known) = known.filter(|known| !known.list.is_empty()) {
-        let count =
-            |place: &&EnvironmentName| known.list.iter().filter(|p| p.is_for(place)).count();
+        let count = |place: &&EnvironmentName| {
+            known.list.iter().filter(|p| p.is_for_environment(place)).count()
+        };
         if let Some(full) = environments.iter().find(|place| count(place) >= PASSWORDS_MAX) {
             return Err(Refusal::Conflict(format!(
                 "{id} has reached the limit of {PASSWORDS_MAX} passwords in {full}; remove an unused one with \
@@ -148,12 +149,12 @@ pub(crate) fn set(
 
 /// Returns the environments that a new password is for. There is no default of all environments,
 /// because any edge that receives the keys can test guesses against them.
-fn places(
+fn resolve_environments(
     state: &ControlState,
     named: &BTreeSet<EnvironmentName>,
 ) -> Result<BTreeSet<EnvironmentName>, Refusal> {
     for environment in named {
-        known_environment(state, environment)?;
+        require_environment(state, environment)?;
     }
     if !named.is_empty() {
         return Ok(named.clone());
@@ -176,7 +177,7 @@ pub(crate) fn remove(
     id: &PrincipalId,
     number: u32,
 ) -> Result<Vec<Event>, Refusal> {
-    principal(state, id)?;
+    find_principal(state, id)?;
     let list = state.passwords.get(id).map_or(&[][..], |known| known.list.as_slice());
     if list.iter().any(|password| password.number == number) {
         return Ok(vec![Event::PasswordRemoved { id: id.clone(), number }]);
@@ -186,7 +187,7 @@ pub(crate) fn remove(
 }
 
 /// Applies a `PasswordSet` event.
-pub(crate) fn was_set(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::PasswordSet { id, number, salt, keys, environments } = &envelope.event else {
         return;
     };
@@ -201,7 +202,7 @@ pub(crate) fn was_set(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 /// Applies a `PasswordRemoved` event.
-pub(crate) fn was_removed(state: &mut ControlState, id: &PrincipalId, number: u32) {
+pub(crate) fn apply_removed(state: &mut ControlState, id: &PrincipalId, number: u32) {
     if let Some(known) = state.passwords.get_mut(id) {
         known.list.retain(|password| password.number != number);
     }

@@ -7,7 +7,7 @@ use writ_model::ids::PrincipalKind;
 use writ_model::{GroupName, Principal, PrincipalId, Timestamp};
 
 use super::{administrators, invitation, tokens};
-use crate::decide::short;
+use crate::decide::check_length;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
@@ -39,7 +39,7 @@ pub(crate) fn bootstrap(
     Ok(events)
 }
 
-pub(crate) fn new_groups(
+pub(crate) fn add_missing_groups(
     state: &ControlState,
     groups: &BTreeSet<GroupName>,
 ) -> Result<Vec<Event>, Refusal> {
@@ -51,13 +51,16 @@ pub(crate) fn new_groups(
     }
     let unknown = groups.difference(&state.groups);
     for name in unknown.clone() {
-        confusable_names::is_distinct(name.as_str(), state.groups.iter().map(GroupName::as_str))?;
+        confusable_names::check_distinct(
+            name.as_str(),
+            state.groups.iter().map(GroupName::as_str),
+        )?;
     }
     Ok(unknown.map(|name| Event::GroupAdded { name: name.clone() }).collect())
 }
 
 pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
-    short("the display name", &new.display_name)?;
+    check_length("the display name", &new.display_name)?;
     if !new.temporary.is_empty() {
         return Err(Refusal::Invalid(
             "a new principal cannot have temporary groups; request the access afterwards"
@@ -74,7 +77,10 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
             new.id, new.id
         )));
     }
-    confusable_names::is_distinct(new.id.name(), state.principals.keys().map(PrincipalId::name))?;
+    confusable_names::check_distinct(
+        new.id.name(),
+        state.principals.keys().map(PrincipalId::name),
+    )?;
     if state.principals.len() >= PRINCIPALS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {PRINCIPALS_MAX} principals is reached"
@@ -97,17 +103,17 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
     let enabled = Principal { disabled: false, ..new.clone() };
     with_new.insert(new.id.clone(), enabled);
     resolve_actor(&with_new, &new.id)?;
-    let mut events = new_groups(state, &new.groups)?;
+    let mut events = add_missing_groups(state, &new.groups)?;
     events.push(Event::PrincipalAdded { principal: new.clone() });
     Ok(events)
 }
 
 pub(crate) fn disable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
-    let known = principal(state, id)?;
+    let known = find_principal(state, id)?;
     if known.disabled {
         return Ok(Vec::new());
     }
-    keeps_an_admin(state, id)?;
+    check_not_last_admin(state, id)?;
     let mut events = vec![Event::PrincipalDisabled { id: id.clone() }];
     // C4: cancel the open requests of the disabled principal and of anyone acting for it.
     let involved = state
@@ -123,7 +129,7 @@ pub(crate) fn disable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Even
 }
 
 pub(crate) fn enable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
-    if principal(state, id)?.disabled {
+    if find_principal(state, id)?.disabled {
         return Ok(vec![Event::PrincipalEnabled { id: id.clone() }]);
     }
     Ok(Vec::new())
@@ -135,24 +141,24 @@ pub(crate) fn set_groups(
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
 ) -> Result<Vec<Event>, Refusal> {
-    let known = principal(state, id)?;
+    let known = find_principal(state, id)?;
     if known.groups == *groups {
         return Ok(Vec::new());
     }
     if !groups.iter().any(|g| g.as_str() == GROUP_ADMINS) {
-        keeps_an_admin(state, id)?;
+        check_not_last_admin(state, id)?;
     }
-    let mut events = new_groups(state, groups)?;
+    let mut events = add_missing_groups(state, groups)?;
     events.push(Event::PrincipalGroupsSet { id: id.clone(), groups: groups.clone() });
     if state.is_member(id, &[GROUP_ADMINS]) && !groups.iter().any(|it| it.as_str() == GROUP_ADMINS)
     {
-        events.extend(tokens::end_issued_by(state, at, id));
+        events.extend(tokens::revoke_issued_by(state, at, id));
     }
     Ok(events)
 }
 
 /// Returns an error if no administrator would remain without `leaving`.
-fn keeps_an_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(), Refusal> {
+fn check_not_last_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(), Refusal> {
     if !state.is_member(leaving, &[GROUP_ADMINS]) {
         return Ok(());
     }
@@ -169,7 +175,7 @@ fn keeps_an_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(), Ref
     )))
 }
 
-pub(crate) fn principal<'s>(
+pub(crate) fn find_principal<'s>(
     state: &'s ControlState,
     id: &PrincipalId,
 ) -> Result<&'s Principal, Refusal> {
@@ -181,52 +187,56 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
 }
 
 /// Applies a `PrincipalAdded` event.
-pub(crate) fn added(state: &mut ControlState, envelope: &EventEnvelope, principal: &Principal) {
+pub(crate) fn apply_added(
+    state: &mut ControlState,
+    envelope: &EventEnvelope,
+    principal: &Principal,
+) {
     // The first administrator begins with a token and has no key. The system adds other users only
     // for an identity provider.
     if envelope.actor == ActorName::System && state.credentials.federation.providers.is_empty() {
-        administrators::remember(state, envelope.at, &principal.id, true);
+        administrators::record_admin_status(state, envelope.at, &principal.id, true);
     }
     state.principals.insert(principal.id.clone(), principal.clone());
 }
 
-pub(crate) fn disabled(state: &mut ControlState, at: Timestamp, id: &PrincipalId) {
-    administrators::remember(state, at, id, false);
-    invitation::shut_out(state, id);
+pub(crate) fn apply_disabled(state: &mut ControlState, at: Timestamp, id: &PrincipalId) {
+    administrators::record_admin_status(state, at, id, false);
+    invitation::remove_login_credentials(state, id);
     // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
-    tokens_ended(state, id);
+    apply_tokens_ended(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = true;
         principal.temporary.clear();
     }
 }
 
-pub(crate) fn enabled(state: &mut ControlState, id: &PrincipalId) {
+pub(crate) fn apply_enabled(state: &mut ControlState, id: &PrincipalId) {
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = false;
     }
 }
 
-pub(crate) fn groups_set(
+pub(crate) fn apply_groups_set(
     state: &mut ControlState,
     at: Timestamp,
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
 ) {
-    administrators::remember(state, at, id, false);
+    administrators::record_admin_status(state, at, id, false);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.groups.clone_from(groups);
     }
 }
 
-pub(crate) fn tokens_ended(state: &mut ControlState, id: &PrincipalId) {
-    tokens::forget(state, id);
+pub(crate) fn apply_tokens_ended(state: &mut ControlState, id: &PrincipalId) {
+    tokens::unlist_tokens_of(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.token_generation = principal.token_generation.saturating_add(1);
     }
 }
 
-pub(crate) fn token_key_added(state: &mut ControlState, key: &TokenKey) {
+pub(crate) fn apply_token_key_added(state: &mut ControlState, key: &TokenKey) {
     state.token_keys.retain(|known| known.id != key.id);
     state.token_keys.push(key.clone());
 }

@@ -8,7 +8,7 @@ use writ_model::{GroupName, PrincipalId};
 
 use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, short};
+use crate::decide::{CommandContext, check_length};
 use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -35,12 +35,12 @@ pub struct ReviewedAccount {
 }
 
 /// Records a review, and disables the accounts that are not kept.
-pub(crate) fn review(
+pub(crate) fn decide_review(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
-    let reviewer = super::administrators::in_person(state, actor)?;
+    let reviewer = super::administrators::require_human_admin(state, actor)?;
     let signs = state.actor(reviewer)?;
     if accounts.is_empty() || accounts.len() > REVIEWED_MAX {
         let count = accounts.len();
@@ -51,8 +51,8 @@ pub(crate) fn review(
     let mut seen = BTreeSet::new();
     for account in accounts {
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
-        short("a note", note)?;
-        let known = principals::principal(state, id)?;
+        check_length("a note", note)?;
+        let known = principals::find_principal(state, id)?;
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
             || state.actor(id).is_ok_and(|account| account.involves(reviewer));
@@ -77,7 +77,8 @@ pub(crate) fn review(
     let mut cancelled = BTreeSet::new();
     for account in accounts.iter().filter(|account| !account.keep) {
         let disabled = principals::disable(state, &account.id)?;
-        let is_new = |event: &Event| event.approval().is_none_or(|id| cancelled.insert(id.clone()));
+        let is_new =
+            |event: &Event| event.approval_id().is_none_or(|id| cancelled.insert(id.clone()));
         events.extend(disabled.into_iter().filter(is_new));
     }
     Ok(events)

@@ -11,7 +11,7 @@ use writ_model::{PrincipalId, Timestamp};
 use super::invitation::IssuedToken;
 use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, needs};
+use crate::decide::{CommandContext, require_member};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::persistent_map::PersistentMap;
@@ -48,7 +48,7 @@ impl ControlState {
     /// Returns true if `id` may list and revoke the token: it is the issuer, the token's principal,
     /// or a principal that the latter acts for.
     #[must_use]
-    pub fn answers_for_token(&self, id: &PrincipalId, given: &OutstandingToken) -> bool {
+    pub fn can_manage_token(&self, id: &PrincipalId, given: &OutstandingToken) -> bool {
         let acts_for = match given.token.delegation {
             // The agent's sponsor has no part in another person's delegation.
             Some(_) => given.token.principal == *id,
@@ -67,16 +67,16 @@ impl ControlState {
 
 /// Revokes all tokens of `id`. If an administrator does this to another user, the user's login keys
 /// are removed too.
-pub(crate) fn end_all(
+pub(crate) fn revoke_all(
     state: &ControlState,
     actor: &ActorName,
     id: &PrincipalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let known = principals::principal(state, id)?;
+    let known = principals::find_principal(state, id)?;
     if *actor == ActorName::Principal(id.clone()) {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
-    needs(state, actor, &[GROUP_ADMINS])?;
+    require_member(state, actor, &[GROUP_ADMINS])?;
     if known.disabled || id.kind() != PrincipalKind::User {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
@@ -97,10 +97,10 @@ pub(crate) fn revoke(
     let id = id.to_owned();
     let unknown = || Refusal::NotFound { what: "token", name: id.clone(), list: "writ token list" };
     let known = given.get(&id).filter(|known| known.token.expires_at > at);
-    let answers = |by: &PrincipalId| known.is_some_and(|known| state.answers_for_token(by, known));
+    let answers = |by: &PrincipalId| known.is_some_and(|known| state.can_manage_token(by, known));
     match actor {
         ActorName::Principal(by) if answers(by) => drop(state.actor(by)?),
-        _ => drop(needs(state, actor, &[GROUP_ADMINS])?),
+        _ => drop(require_member(state, actor, &[GROUP_ADMINS])?),
     }
     if revoked.contains_key(&id) {
         return Ok(Vec::new());
@@ -110,7 +110,7 @@ pub(crate) fn revoke(
 }
 
 /// C6: revokes the tokens that `person` could issue only as an administrator.
-pub(super) fn end_issued_by(
+pub(super) fn revoke_issued_by(
     state: &ControlState,
     at: Timestamp,
     person: &PrincipalId,
@@ -127,7 +127,7 @@ pub(super) fn end_issued_by(
 }
 
 /// Checks that `by` may issue another token within the limits.
-pub(super) fn check_room(
+pub(super) fn check_token_limits(
     state: &ControlState,
     (by, at): CommandContext<'_>,
 ) -> Result<(), Refusal> {
@@ -153,7 +153,11 @@ pub(super) fn check_room(
 }
 
 /// Applies a `TokenIssued` event.
-pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: &IssuedToken) {
+pub(crate) fn apply_issued(
+    state: &mut ControlState,
+    envelope: &EventEnvelope,
+    token: &IssuedToken,
+) {
     let (at, by) = (envelope.at, envelope.actor.clone());
     let given = &mut state.credentials.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
@@ -164,7 +168,12 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: 
 }
 
 /// Applies a `TokenRevoked` event.
-pub(crate) fn revoked(state: &mut ControlState, at: Timestamp, id: &str, expires_at: Timestamp) {
+pub(crate) fn apply_revoked(
+    state: &mut ControlState,
+    at: Timestamp,
+    id: &str,
+    expires_at: Timestamp,
+) {
     let TokenRegistry { given, revoked } = &mut state.credentials.tokens;
     given.remove(&id.to_owned());
     revoked.retain(|_, expires_at| *expires_at > at);
@@ -173,9 +182,9 @@ pub(crate) fn revoked(state: &mut ControlState, at: Timestamp, id: &str, expires
 
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
 /// principals.
-pub(crate) fn forget(state: &mut ControlState, id: &PrincipalId) {
+pub(crate) fn unlist_tokens_of(state: &mut ControlState, id: &PrincipalId) {
     let tokens = state.credentials.tokens.given.iter();
-    let over = tokens.filter(|(_, known)| state.answers_for_token(id, known));
+    let over = tokens.filter(|(_, known)| state.can_manage_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();
     for token in over {
         state.credentials.tokens.given.remove(&token);

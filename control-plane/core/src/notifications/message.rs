@@ -132,14 +132,15 @@ pub struct Notification {
 impl Notification {
     /// Returns the notification for an event, if it has one. `state` may be later than the event.
     #[must_use]
-    pub fn of(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
-        match envelope.event.approval() {
-            Some(id) => Self::about_approval(state, envelope, id),
-            None => Self::about_rule(state, envelope).or_else(|| Self::about_edge(state, envelope)),
+    pub fn from_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+        match envelope.event.approval_id() {
+            Some(id) => Self::from_approval_event(state, envelope, id),
+            None => Self::from_rule_event(state, envelope)
+                .or_else(|| Self::from_edge_event(state, envelope)),
         }
     }
 
-    fn about_rule(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+    fn from_rule_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         let (title, summary) = match &envelope.event {
             Event::TwoAdministratorRuleSet { enabled, cause } => {
                 let state = if *enabled { "on" } else { "off" };
@@ -181,7 +182,7 @@ impl Notification {
         })
     }
 
-    fn about_approval(
+    fn from_approval_event(
         state: &ControlState,
         envelope: &EventEnvelope,
         id: &ApprovalId,
@@ -220,7 +221,9 @@ impl Notification {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
-        let by = voter.map(|voter| format!(" by {}", summary::name(voter))).unwrap_or_default();
+        let by = voter
+            .map(|voter| format!(" by {}", summary::principal_label(voter)))
+            .unwrap_or_default();
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
@@ -233,7 +236,9 @@ impl Notification {
             on_behalf_of: request.map(|it| it.on_behalf_of.clone()).unwrap_or_default(),
             approval_id: Some(id.clone()),
             requester: request.map(|it| it.principal.to_string()),
-            approvers: asked.map(|it| addressees(kind, &envelope.event, it)).unwrap_or_default(),
+            approvers: asked
+                .map(|it| recipient_groups(kind, &envelope.event, it))
+                .unwrap_or_default(),
             decision,
             decided_by: voter.map(ToString::to_string),
             edge: None,
@@ -243,14 +248,14 @@ impl Notification {
             kind,
             at: envelope.at,
             title: format!("{title}{by}"),
-            summary: request.map_or_else(|| format!("request {id}"), summary::sentence),
+            summary: request.map_or_else(|| format!("request {id}"), summary::describe_request),
             path: format!("/approvals/{id}"),
             expires_at: expiry,
             facts,
         })
     }
 
-    fn about_edge(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+    fn from_edge_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         use NotificationKind as Kind;
         let (edge, kind, title, problem, path) = match &envelope.event {
             Event::EdgeFellSilent { name } => {
@@ -287,7 +292,7 @@ impl Notification {
 
     /// Returns the message that `writ channels test` sends.
     #[must_use]
-    pub fn test(id: String, at: Timestamp, summary: String) -> Self {
+    pub fn test_message(id: String, at: Timestamp, summary: String) -> Self {
         let (kind, title, path) =
             (NotificationKind::ChannelTest, "Test message".to_owned(), "/".to_owned());
         Self {
@@ -304,7 +309,11 @@ impl Notification {
 }
 
 /// Returns the groups that a message is for. A request for votes goes only to those whose turn it is.
-fn addressees(kind: NotificationKind, event: &Event, request: &ApprovalRequest) -> Vec<GroupName> {
+fn recipient_groups(
+    kind: NotificationKind,
+    event: &Event,
+    request: &ApprovalRequest,
+) -> Vec<GroupName> {
     let steps = if kind == NotificationKind::ApprovalRequested { 1 } else { usize::MAX };
     match event {
         Event::ApprovalAdvanced { approvers, .. } => approvers.clone(),

@@ -12,7 +12,7 @@ use writ_model::{ChannelName, EdgeId, EnvironmentName, EventSeq, GroupName, Time
 
 use self::message::NotificationKind;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, needs, needs_system, short};
+use crate::decide::{CommandContext, check_length, require_member, require_system};
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
 use crate::persistent_map::PersistentMap;
@@ -151,9 +151,9 @@ pub(crate) fn decide(
     use NotificationCommand as Command;
     match command {
         Command::AddChannel { .. } | Command::RemoveChannel { .. } => {
-            needs(state, actor, &[GROUP_ADMINS])?;
+            require_member(state, actor, &[GROUP_ADMINS])?;
         }
-        _ => needs_system(actor)?,
+        _ => require_system(actor)?,
     }
     let NotificationState { channels: _, silent, gaps } = &state.log.notifications;
     let event = match command.clone() {
@@ -184,7 +184,7 @@ pub(crate) fn decide(
 
 fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Result<(), Refusal> {
     let Channel { name, destination, filter, .. } = channel;
-    short("the destination", destination)?;
+    check_length("the destination", destination)?;
     let channels = &state.log.notifications.channels;
     if channels.contains_key(name) && !replace {
         return Err(Refusal::Conflict(format!(
@@ -238,7 +238,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 /// Forgets the alerts of a removed edge, so that a new edge with its name starts without them.
-pub(crate) fn forget_edge(state: &mut ControlState, name: &EdgeId) {
+pub(crate) fn clear_edge_alerts(state: &mut ControlState, name: &EdgeId) {
     state.log.notifications.silent.remove(name);
     state.log.notifications.gaps.remove(name);
 }

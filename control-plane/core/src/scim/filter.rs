@@ -3,13 +3,13 @@
 use scim_v2::filter::{AttrExp, AttrPath, CompValue, CompareOp, Filter, ValFilter};
 use serde_json::Value;
 
-use super::schema::{elements, member};
+use super::schema::{elements, json_member};
 
 /// Returns true if `resource` matches `filter`.
 pub(super) fn matches(filter: &Filter, resource: &Value) -> bool {
     match filter {
-        Filter::Attr(test) => passes(test, resource),
-        Filter::ValuePath(path) => member(resource, &path.attr.name)
+        Filter::Attr(test) => attribute_matches(test, resource),
+        Filter::ValuePath(path) => json_member(resource, &path.attr.name)
             .is_some_and(|list| elements(list).iter().any(|it| element_matches(&path.filter, it))),
         Filter::Not(inner) => !matches(inner, resource),
         Filter::And(all) => all.as_slice().iter().all(|it| matches(it, resource)),
@@ -20,7 +20,7 @@ pub(super) fn matches(filter: &Filter, resource: &Value) -> bool {
 /// Returns true if one element of a multi-valued attribute matches the filter in brackets.
 pub(super) fn element_matches(filter: &ValFilter, element: &Value) -> bool {
     match filter {
-        ValFilter::Attr(test) => passes(test, element),
+        ValFilter::Attr(test) => attribute_matches(test, element),
         ValFilter::Not(inner) => !element_matches(inner, element),
         ValFilter::And(all) => all.as_slice().iter().all(|it| element_matches(it, element)),
         ValFilter::Or(any) => any.as_slice().iter().any(|it| element_matches(it, element)),
@@ -28,7 +28,7 @@ pub(super) fn element_matches(filter: &ValFilter, element: &Value) -> bool {
 }
 
 /// Returns the attribute and the text of a test of the form `attribute eq "text"`.
-pub(super) fn equality(test: &AttrExp) -> Option<(&str, &str)> {
+pub(super) fn as_equality(test: &AttrExp) -> Option<(&str, &str)> {
     match test {
         AttrExp::Comparison(path, CompareOp::Eq, CompValue::Str(text))
             if path.sub_attr.is_none() =>
@@ -39,28 +39,30 @@ pub(super) fn equality(test: &AttrExp) -> Option<(&str, &str)> {
     }
 }
 
-fn passes(test: &AttrExp, object: &Value) -> bool {
+fn attribute_matches(test: &AttrExp, object: &Value) -> bool {
     match test {
-        AttrExp::Present(path) => !values(path, object).is_empty(),
-        AttrExp::Comparison(path, CompareOp::Ne, wanted) => {
-            !passes(&AttrExp::Comparison(path.clone(), CompareOp::Eq, wanted.clone()), object)
-        }
-        AttrExp::Comparison(path, _, CompValue::Null) => values(path, object).is_empty(),
+        AttrExp::Present(path) => !values_at_path(path, object).is_empty(),
+        AttrExp::Comparison(path, CompareOp::Ne, wanted) => !attribute_matches(
+            &AttrExp::Comparison(path.clone(), CompareOp::Eq, wanted.clone()),
+            object,
+        ),
+        AttrExp::Comparison(path, _, CompValue::Null) => values_at_path(path, object).is_empty(),
         AttrExp::Comparison(path, operator, wanted) => {
             let is_exact =
                 ["id", "externalId"].iter().any(|it| it.eq_ignore_ascii_case(&path.name));
             // A complex attribute is compared by its `value`.
-            let mut found =
-                values(path, object).into_iter().map(|it| member(it, "value").unwrap_or(it));
+            let mut found = values_at_path(path, object)
+                .into_iter()
+                .map(|it| json_member(it, "value").unwrap_or(it));
             found.any(|value| compare(value, operator, wanted, is_exact))
         }
     }
 }
 
-fn values<'a>(path: &AttrPath, object: &'a Value) -> Vec<&'a Value> {
-    let all = member(object, &path.name).map_or(&[][..], elements).iter();
+fn values_at_path<'a>(path: &AttrPath, object: &'a Value) -> Vec<&'a Value> {
+    let all = json_member(object, &path.name).map_or(&[][..], elements).iter();
     match &path.sub_attr {
-        Some(part) => all.filter_map(|element| member(element, part)).collect(),
+        Some(part) => all.filter_map(|element| json_member(element, part)).collect(),
         None => all.collect(),
     }
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use scim_v2::filter::ValFilter;
 use serde_json::{Value, json};
 
-use super::filter::{element_matches, equality};
+use super::filter::{as_equality, element_matches};
 use super::patch::{self, PatchAction, PatchOperation};
 use super::schema::ResourceKind::Group;
-use super::schema::{elements, member};
-use super::{Members, ScimGroup, ScimResource, ScimWrite, WriteContext, no_resource, refusal};
+use super::schema::{elements, json_member};
+use super::{
+    Members, ScimGroup, ScimResource, ScimWrite, WriteContext, resource_not_found, scim_refusal,
+};
 use crate::event::Event;
 use crate::federation::memberships;
 use crate::refusal::Refusal;
@@ -26,9 +28,9 @@ pub(super) fn decide(
     write: &ScimWrite,
 ) -> Result<Vec<Event>, Refusal> {
     let before = context.provider.directory.groups.get(id);
-    let known = || before.ok_or_else(|| no_resource(Group, id));
+    let known = || before.ok_or_else(|| resource_not_found(Group, id));
     let listed = |body| {
-        let ids = member(body, "members").map(member_ids).transpose()?.unwrap_or_default();
+        let ids = json_member(body, "members").map(member_ids).transpose()?.unwrap_or_default();
         Ok::<_, Refusal>((Group.normalize(body)?, ids.into_iter().map(|id| (id, ())).collect()))
     };
     let (attributes, members): (_, Members) = match write {
@@ -47,15 +49,15 @@ pub(super) fn decide(
         ScimWrite::Delete => {
             let deleted =
                 Event::ScimResourceDeleted { provider: context.name.clone(), id: id.clone() };
-            return with_memberships(context, deleted, known()?.members.keys());
+            return with_membership_events(context, deleted, known()?.members.keys());
         }
     };
     let created = before.map_or(context.at, |group| group.resource.created);
     let resource = ScimResource { attributes, created, modified: context.at };
-    set(context, id, before, ScimGroup { resource, members })
+    set_group(context, id, before, ScimGroup { resource, members })
 }
 
-fn set(
+fn set_group(
     context: WriteContext<'_>,
     id: &String,
     before: Option<&ScimGroup>,
@@ -66,16 +68,21 @@ fn set(
         return Err(too_many_members());
     }
     if before.is_none() && directory.groups.len() >= GROUPS_MAX {
-        return Err(refusal("tooMany", format!("the limit of {GROUPS_MAX} groups is reached")));
+        return Err(scim_refusal(
+            "tooMany",
+            format!("the limit of {GROUPS_MAX} groups is reached"),
+        ));
     }
     let mut others = directory.groups.iter().filter(|(other, _)| *other != id);
-    if others.any(|(_, other)| other.resource.text("displayName") == resource.text("displayName")) {
-        return Err(refusal("uniqueness", "another group has this displayName"));
+    if others.any(|(_, other)| {
+        other.resource.text_attribute("displayName") == resource.text_attribute("displayName")
+    }) {
+        return Err(scim_refusal("uniqueness", "another group has this displayName"));
     }
     let old = before.map(|group| group.members.clone()).unwrap_or_default();
     let only_in = |these: &Members, those: &Members| -> BTreeSet<String> {
         these
-            .since(those)
+            .changed_since(those)
             .map(|(id, ())| id)
             .filter(|id| !those.contains_key(id))
             .cloned()
@@ -93,11 +100,11 @@ fn set(
     }
     let (provider, id) = (context.name.clone(), id.clone());
     let event = Event::ScimGroupSet { provider, id, resource, added, removed };
-    with_memberships(context, event, affected.iter())
+    with_membership_events(context, event, affected.iter())
 }
 
 /// Returns `event`, followed by the events that update the groups of the affected members.
-fn with_memberships<'a>(
+fn with_membership_events<'a>(
     context: WriteContext<'_>,
     event: Event,
     affected: impl Iterator<Item = &'a String>,
@@ -105,14 +112,17 @@ fn with_memberships<'a>(
     let (before, mut after) = (context.provider, context.provider.clone());
     after.directory.apply(&event);
     let users = affected.filter_map(|id| before.directory.users.get(id)).map(|it| &it.principal);
-    let grants = users.filter(|user| context.owns(user)).filter_map(|user| {
+    let grants = users.filter(|user| context.has_account_for(user)).filter_map(|user| {
         // Mappings that only the groups claim granted stay until the next refresh.
         let granted = &context.state.credentials.federation.accounts.get(user)?.granted;
         let kept = granted - &before.provisioned_mappings(user);
         let asserted = &kept | &after.provisioned_mappings(user);
-        Some((user, memberships::allowed_by_scim(context.state, context.at, user, asserted)))
+        Some((
+            user,
+            memberships::mappings_allowed_by_scim(context.state, context.at, user, asserted),
+        ))
     });
-    let changes = memberships::regrant(context.state, context.at, grants)?;
+    let changes = memberships::replace_mappings(context.state, context.at, grants)?;
     Ok([event].into_iter().chain(changes).collect())
 }
 
@@ -123,7 +133,7 @@ fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Resul
             None => members.retain(|id, ()| !element_matches(filter, &json!({ "value": id }))),
         },
         (_, Some(_), _) => {
-            return Err(refusal("invalidPath", "a member can only be added or removed"));
+            return Err(scim_refusal("invalidPath", "a member can only be added or removed"));
         }
         (PatchAction::Add, None, Value::Null) => {}
         (_, None, Value::Null) => *members = Members::default(),
@@ -144,19 +154,19 @@ fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Resul
 /// Returns the id in a filter of the form `value eq "ID"`.
 fn selected_id(filter: &ValFilter) -> Option<&str> {
     let ValFilter::Attr(test) = filter else { return None };
-    equality(test).filter(|(name, _)| name.eq_ignore_ascii_case("value")).map(|(_, id)| id)
+    as_equality(test).filter(|(name, _)| name.eq_ignore_ascii_case("value")).map(|(_, id)| id)
 }
 
 fn member_ids(list: &Value) -> Result<Vec<String>, Refusal> {
     if elements(list).len() > MEMBERS_MAX {
         return Err(too_many_members());
     }
-    let id = |element| member(element, "value").and_then(Value::as_str).map(str::to_owned);
+    let id = |element| json_member(element, "value").and_then(Value::as_str).map(str::to_owned);
     let ids = elements(list).iter().map(id).collect::<Option<_>>();
-    ids.ok_or_else(|| refusal("invalidValue", "each member needs a user's id as its value"))
+    ids.ok_or_else(|| scim_refusal("invalidValue", "each member needs a user's id as its value"))
 }
 
 fn too_many_members() -> Refusal {
     let advice = "push only the groups that are mapped in Writ, or split the group";
-    refusal("tooMany", format!("a group can have at most {MEMBERS_MAX} members; {advice}"))
+    scim_refusal("tooMany", format!("a group can have at most {MEMBERS_MAX} members; {advice}"))
 }

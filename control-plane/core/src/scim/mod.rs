@@ -109,7 +109,7 @@ fn is_uuid(text: &str) -> bool {
 }
 
 impl ScimResource {
-    fn text(&self, attribute: &str) -> Option<&str> {
+    fn text_attribute(&self, attribute: &str) -> Option<&str> {
         self.attributes.get(attribute)?.as_str()
     }
 
@@ -119,19 +119,19 @@ impl ScimResource {
         let value = mapping.provider_group.as_str();
         let (attribute, wanted) =
             mapped_id(value).map_or(("displayName", value), |id| ("externalId", id));
-        self.text(attribute) == Some(wanted)
+        self.text_attribute(attribute) == Some(wanted)
     }
 
-    fn name_key(&self) -> String {
-        self.text("userName").unwrap_or_default().to_lowercase()
+    fn lowercase_user_name(&self) -> String {
+        self.text_attribute("userName").unwrap_or_default().to_lowercase()
     }
 }
 
 impl ScimDirectory {
     /// Returns true if `other` is a clone of this directory with the same users and groups.
     #[must_use]
-    pub fn is_same(&self, other: &Self) -> bool {
-        self.users.is_same(&other.users) && self.groups.is_same(&other.groups)
+    pub fn ptr_eq(&self, other: &Self) -> bool {
+        self.users.ptr_eq(&other.users) && self.groups.ptr_eq(&other.groups)
     }
 
     /// Returns true if the directory knows the groups of `user`.
@@ -176,11 +176,11 @@ struct WriteContext<'a> {
 }
 
 /// Returns a refusal with one of the `scimType` values of RFC 7644, section 3.12.
-pub fn refusal(scim_type: &'static str, detail: impl Into<String>) -> Refusal {
+pub fn scim_refusal(scim_type: &'static str, detail: impl Into<String>) -> Refusal {
     Refusal::Scim { scim_type, detail: detail.into() }
 }
 
-fn no_resource(kind: ResourceKind, id: &str) -> Refusal {
+fn resource_not_found(kind: ResourceKind, id: &str) -> Refusal {
     Refusal::NotFound { what: kind.name(), name: id.to_owned(), list: kind.list_request() }
 }
 
@@ -202,7 +202,7 @@ pub(crate) fn decide(
 
 /// Returns the events that record that an administrator has enabled or disabled `principal`, so
 /// that SCIM no longer enables them.
-pub(crate) fn overridden(state: &ControlState, principal: &PrincipalId) -> Vec<Event> {
+pub(crate) fn admin_override_events(state: &ControlState, principal: &PrincipalId) -> Vec<Event> {
     let event = |(name, provider): (&ProviderName, &IdentityProvider)| {
         let directory = &provider.directory;
         let deleted = directory.deleted.get(principal).map(|(id, user)| (id, user));
@@ -239,9 +239,9 @@ impl ScimDirectory {
             Event::ScimUserSet { id, user, .. } => {
                 self.remove_user(id);
                 self.deleted.remove(&user.principal);
-                // `overridden` also updates a deleted user, whose name may belong to a successor.
-                if !self.by_name.contains_key(&user.resource.name_key()) {
-                    self.by_name.insert(user.resource.name_key(), id.clone());
+                // `admin_override_events` also updates a deleted user, whose name may belong to a successor.
+                if !self.by_name.contains_key(&user.resource.lowercase_user_name()) {
+                    self.by_name.insert(user.resource.lowercase_user_name(), id.clone());
                 }
                 self.by_principal.insert(user.principal.clone(), id.clone());
                 self.users.insert(id.clone(), user.clone());
@@ -269,8 +269,8 @@ impl ScimDirectory {
 
     fn remove_user(&mut self, id: &String) {
         if let Some(old) = self.users.remove(id) {
-            if self.by_name.get(&old.resource.name_key()) == Some(id) {
-                self.by_name.remove(&old.resource.name_key());
+            if self.by_name.get(&old.resource.lowercase_user_name()) == Some(id) {
+                self.by_name.remove(&old.resource.lowercase_user_name());
             }
             self.by_principal.remove(&old.principal);
         }

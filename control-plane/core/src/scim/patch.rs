@@ -4,9 +4,9 @@
 use scim_v2::filter::{PatchPath, ValFilter};
 use serde_json::{Value, json};
 
-use super::filter::{element_matches, equality};
-use super::schema::{AttributeType, ResourceKind, elements, member, normalize_value};
-use super::{Attributes, refusal};
+use super::filter::{as_equality, element_matches};
+use super::schema::{AttributeType, ResourceKind, elements, json_member, normalize_value};
+use super::{Attributes, scim_refusal};
 use crate::refusal::Refusal;
 
 /// The maximum number of operations in a request.
@@ -24,59 +24,67 @@ pub(super) struct PatchOperation<'a> {
     pub(super) action: PatchAction,
     pub(super) attribute: String,
     pub(super) filter: Option<ValFilter>,
-    part: Option<String>,
+    sub_attribute: Option<String>,
     /// The operand. It is null if the operation has none.
     pub(super) value: &'a Value,
 }
 
 /// Parses a request body. Operations on the attributes of other schemas are dropped.
 pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
-    let syntax = |detail: &str| refusal("invalidSyntax", detail);
-    let given = member(body, "Operations").and_then(Value::as_array);
+    let syntax = |detail: &str| scim_refusal("invalidSyntax", detail);
+    let given = json_member(body, "Operations").and_then(Value::as_array);
     let given = given.ok_or_else(|| syntax("Operations must be a list"))?;
     let mut targets = Vec::new();
     for operation in given {
-        let name = member(operation, "op").and_then(Value::as_str).map(str::to_ascii_lowercase);
+        let name =
+            json_member(operation, "op").and_then(Value::as_str).map(str::to_ascii_lowercase);
         let action = match name.as_deref() {
             Some("add") => PatchAction::Add,
             Some("replace") => PatchAction::Replace,
             Some("remove") => PatchAction::Remove,
             _ => return Err(syntax("op must be add, replace or remove")),
         };
-        let value = member(operation, "value").unwrap_or(&Value::Null);
-        match (member(operation, "path").and_then(Value::as_str), value) {
+        let value = json_member(operation, "value").unwrap_or(&Value::Null);
+        match (json_member(operation, "path").and_then(Value::as_str), value) {
             (Some(path), _) => targets.push((action, path, value)),
             // Without a path, each key of the value is one.
             (None, Value::Object(all)) if action != PatchAction::Remove => {
                 // The attributes may also be nested under the URN of their schema.
                 let (nested, plain) =
-                    (member(value, &kind.urn()).and_then(Value::as_object), all.iter());
+                    (json_member(value, &kind.urn()).and_then(Value::as_object), all.iter());
                 let all = plain.chain(nested.into_iter().flatten());
                 targets.extend(all.map(|(path, value)| (action, path.as_str(), value)));
             }
-            (None, _) => return Err(refusal("noTarget", "the operation needs a path")),
+            (None, _) => return Err(scim_refusal("noTarget", "the operation needs a path")),
         }
     }
     if targets.len() > OPERATIONS_MAX {
-        return Err(refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
+        return Err(scim_refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
     }
-    let parsed = targets.into_iter().map(|(action, path, value)| target(kind, action, path, value));
+    let parsed =
+        targets.into_iter().map(|(action, path, value)| parse_operation(kind, action, path, value));
     parsed.filter_map(Result::transpose).collect()
 }
 
-fn target<'a>(
+fn parse_operation<'a>(
     kind: ResourceKind,
     action: PatchAction,
     path: &str,
     value: &'a Value,
 ) -> Result<Option<PatchOperation<'a>>, Refusal> {
-    let invalid = |_| refusal("invalidPath", format!("invalid path {path:?}"));
+    let invalid = |_| scim_refusal("invalidPath", format!("invalid path {path:?}"));
     let (attribute, filter, part) = match path.parse().map_err(invalid)? {
         PatchPath::Attr(path) => (path.clone(), None, path.sub_attr),
         PatchPath::Value(path) => (path.attr, Some(path.filter), path.sub_attr),
     };
     let is_ours = attribute.uri.is_none_or(|uri| uri.eq_ignore_ascii_case(&kind.urn()));
-    Ok(is_ours.then_some(PatchOperation { action, attribute: attribute.name, filter, part, value }))
+    Ok(is_ours.then_some(PatchOperation {
+        action,
+        attribute: attribute.name,
+        filter,
+        sub_attribute: part,
+        value,
+    }))
 }
 
 /// Returns the attributes after the operations. Operations on unknown attributes are ignored, as
@@ -91,13 +99,13 @@ pub(super) fn apply(
         let mut definitions = kind.attributes().iter();
         let known = definitions.find(|(name, _)| name.eq_ignore_ascii_case(&operation.attribute));
         let Some(&(name, shape)) = known else { continue };
-        if operation.removes() && name == kind.key_attribute() {
-            return Err(refusal(
+        if operation.is_removal() && name == kind.key_attribute() {
+            return Err(scim_refusal(
                 "mutability",
                 format!("{name} is required, and cannot be removed"),
             ));
         }
-        let value = operation.applied_to(shape, patched[name].take())?;
+        let value = operation.apply_to_value(shape, patched[name].take())?;
         patched[name] =
             if value.is_null() { value } else { normalize_value((name, shape), &value)? };
     }
@@ -105,31 +113,36 @@ pub(super) fn apply(
 }
 
 impl PatchOperation<'_> {
-    fn removes(&self) -> bool {
+    fn is_removal(&self) -> bool {
         self.action == PatchAction::Remove || self.value.is_null()
     }
 
     /// Returns an attribute's new value. Null means that it has none.
-    fn applied_to(&self, shape: AttributeType, current: Value) -> Result<Value, Refusal> {
-        let is_whole = self.filter.is_none() && self.part.is_none();
+    fn apply_to_value(&self, shape: AttributeType, current: Value) -> Result<Value, Refusal> {
+        let is_whole = self.filter.is_none() && self.sub_attribute.is_none();
         Ok(match shape {
-            _ if is_whole && self.removes() => Value::Null,
-            AttributeType::Object(_) => self.merged_into(&current),
-            AttributeType::List(_) if !is_whole => self.applied_to_elements(current)?,
+            _ if is_whole && self.is_removal() => Value::Null,
+            AttributeType::Object(_) => self.merge_into(&current),
+            AttributeType::List(_) if !is_whole => self.apply_to_elements(current)?,
             AttributeType::List(_) if self.action == PatchAction::Add => {
                 let known = current.as_array().map_or(&[][..], Vec::as_slice);
                 let new = elements(self.value).iter().filter(|value| !known.contains(value));
                 known.iter().chain(new).cloned().collect()
             }
             _ if is_whole => self.value.clone(),
-            _ => return Err(refusal("invalidPath", format!("{} has no parts", self.attribute))),
+            _ => {
+                return Err(scim_refusal(
+                    "invalidPath",
+                    format!("{} has no parts", self.attribute),
+                ));
+            }
         })
     }
 
     /// Returns an object with the operation's part, or all parts of its value, set or removed.
-    fn merged_into(&self, current: &Value) -> Value {
-        let changes = match &self.part {
-            Some(part) if self.removes() => json!({ part: null }),
+    fn merge_into(&self, current: &Value) -> Value {
+        let changes = match &self.sub_attribute {
+            Some(part) if self.is_removal() => json!({ part: null }),
             Some(part) => json!({ part: self.value }),
             None => self.value.clone(),
         };
@@ -142,23 +155,23 @@ impl PatchOperation<'_> {
         Value::Object(merged)
     }
 
-    fn applied_to_elements(&self, current: Value) -> Result<Value, Refusal> {
+    fn apply_to_elements(&self, current: Value) -> Result<Value, Refusal> {
         let mut list = if let Value::Array(list) = current { list } else { Vec::new() };
         let is_target = |it: &Value| self.filter.as_ref().is_none_or(|f| element_matches(f, it));
-        if self.removes() && self.part.is_none() {
+        if self.is_removal() && self.sub_attribute.is_none() {
             list.retain(|element| !is_target(element));
-        } else if !self.removes() && !list.iter().any(is_target) {
+        } else if !self.is_removal() && !list.iter().any(is_target) {
             // Entra ID sets `emails[type eq "work"].value` and expects the element to be created.
-            let Some(ValFilter::Attr(test)) = &self.filter else { return Err(no_target()) };
-            let (name, text) = equality(test).ok_or_else(no_target)?;
-            list.push(self.merged_into(&json!({ name: text })));
+            let Some(ValFilter::Attr(test)) = &self.filter else { return Err(no_target_refusal()) };
+            let (name, text) = as_equality(test).ok_or_else(no_target_refusal)?;
+            list.push(self.merge_into(&json!({ name: text })));
         } else {
-            list.iter_mut().filter(|it| is_target(it)).for_each(|it| *it = self.merged_into(it));
+            list.iter_mut().filter(|it| is_target(it)).for_each(|it| *it = self.merge_into(it));
         }
         Ok(Value::Array(list))
     }
 }
 
-fn no_target() -> Refusal {
-    refusal("noTarget", "no value matches the path")
+fn no_target_refusal() -> Refusal {
+    scim_refusal("noTarget", "no value matches the path")
 }

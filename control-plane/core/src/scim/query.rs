@@ -4,9 +4,9 @@ use scim_v2::filter::Filter;
 use serde_json::{Value, json};
 use writ_model::Timestamp;
 
-use super::filter::{equality, matches};
+use super::filter::{as_equality, matches};
 use super::schema::ResourceKind;
-use super::{ScimDirectory, no_resource, refusal};
+use super::{ScimDirectory, resource_not_found, scim_refusal};
 use crate::refusal::Refusal;
 
 /// The maximum, and default, number of resources on a page.
@@ -60,14 +60,15 @@ impl DirectoryReader<'_> {
         id: &String,
         query: &ScimQuery,
     ) -> Result<Value, Refusal> {
-        let mut resource = self.render(kind, id, query.selects("members", None));
-        let found = resource.as_object_mut().ok_or_else(|| no_resource(kind, id))?;
-        found.retain(|name, _| query.selects(name, None));
+        let mut resource =
+            self.render_resource(kind, id, query.includes_attribute("members", None));
+        let found = resource.as_object_mut().ok_or_else(|| resource_not_found(kind, id))?;
+        found.retain(|name, _| query.includes_attribute(name, None));
         for (name, value) in found {
             let parts =
                 if let Value::Array(list) = value { list } else { std::slice::from_mut(value) };
             for object in parts.iter_mut().filter_map(Value::as_object_mut) {
-                object.retain(|part, _| query.selects(name, Some(part)));
+                object.retain(|part, _| query.includes_attribute(name, Some(part)));
             }
         }
         Ok(resource)
@@ -81,9 +82,11 @@ impl DirectoryReader<'_> {
         let mut found = Vec::new();
         for &kind in kinds {
             let is_match = |id: &&String| {
-                filter.as_ref().is_none_or(|it| matches(it, &self.render(kind, id, needs_members)))
+                filter
+                    .as_ref()
+                    .is_none_or(|it| matches(it, &self.render_resource(kind, id, needs_members)))
             };
-            let ids = self.candidates(kind, filter.as_ref()).into_iter().filter(is_match);
+            let ids = self.candidate_ids(kind, filter.as_ref()).into_iter().filter(is_match);
             found.extend(ids.map(|id| (kind, id)));
         }
         let start = query.start_index.unwrap_or(1).max(1);
@@ -94,8 +97,8 @@ impl DirectoryReader<'_> {
     }
 
     /// Returns the ids that may match. Providers look each user up by name, so that uses an index.
-    fn candidates(&self, kind: ResourceKind, filter: Option<&Filter>) -> Vec<&String> {
-        let test = if let Some(Filter::Attr(test)) = filter { equality(test) } else { None };
+    fn candidate_ids(&self, kind: ResourceKind, filter: Option<&Filter>) -> Vec<&String> {
+        let test = if let Some(Filter::Attr(test)) = filter { as_equality(test) } else { None };
         match (kind, test) {
             (ResourceKind::User, Some((name, text))) if name.eq_ignore_ascii_case("userName") => {
                 self.directory.by_name.get(&text.to_lowercase()).into_iter().collect()
@@ -106,7 +109,7 @@ impl DirectoryReader<'_> {
     }
 
     /// Returns a resource with all attributes, or null if it does not exist.
-    fn render(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
+    fn render_resource(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
         let found = match kind {
             ResourceKind::User => self.directory.users.get(id).map(|user| (&user.resource, None)),
             ResourceKind::Group => {
@@ -148,12 +151,12 @@ fn parse_filter(text: &str) -> Result<Filter, Refusal> {
     };
     let filter =
         (text.len() <= FILTER_BYTES_MAX).then(|| text.parse().ok().or_else(with_part)).flatten();
-    filter.ok_or_else(|| refusal("invalidFilter", "the filter is invalid or too long"))
+    filter.ok_or_else(|| scim_refusal("invalidFilter", "the filter is invalid or too long"))
 }
 
 impl ScimQuery {
     /// Returns true if the response includes an attribute, or the given part of it.
-    fn selects(&self, name: &str, part: Option<&str>) -> bool {
+    fn includes_attribute(&self, name: &str, part: Option<&str>) -> bool {
         // Returns the part that a path names, if the path is about this attribute.
         let named_part = |path: &String| {
             let path = path.rsplit(':').next().unwrap_or_default().to_lowercase();

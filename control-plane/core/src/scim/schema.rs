@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Attributes, refusal};
+use super::{Attributes, scim_refusal};
 use crate::refusal::Refusal;
 
 /// The maximum length of a string attribute, in bytes.
@@ -89,7 +89,10 @@ impl ResourceKind {
     pub(super) fn normalize(self, body: &Value) -> Result<Attributes, Refusal> {
         let attributes = normalize_object(self.attributes(), body)?;
         if !attributes.contains_key(self.key_attribute()) {
-            return Err(refusal("invalidValue", format!("{} is required", self.key_attribute())));
+            return Err(scim_refusal(
+                "invalidValue",
+                format!("{} is required", self.key_attribute()),
+            ));
         }
         Ok(attributes.into_iter().collect())
     }
@@ -99,22 +102,22 @@ impl ResourceKind {
     pub fn describe_attributes(self) -> Vec<Value> {
         // `externalId` is common to all resources, and is not part of a schema.
         let own = self.attributes().iter().filter(|(name, _)| *name != "externalId");
-        let mut all: Vec<Value> = own.map(describe).collect();
+        let mut all: Vec<Value> = own.map(describe_attribute).collect();
         for key in all.iter_mut().filter(|it| it["name"] == self.key_attribute()) {
             (key["required"], key["uniqueness"]) = (json!(true), json!("server"));
         }
         if self == Self::Group {
             let (mut members, mut link) =
-                (describe(&("members", List(&[]))), describe(&("$ref", Text)));
+                (describe_attribute(&("members", List(&[]))), describe_attribute(&("$ref", Text)));
             (link["type"], link["referenceTypes"]) = (json!("reference"), json!(["User"]));
-            members["subAttributes"] = json!([describe(&("value", Text)), link]);
+            members["subAttributes"] = json!([describe_attribute(&("value", Text)), link]);
             all.push(members);
         }
         all
     }
 }
 
-fn describe((name, kind): &AttributeDefinition) -> Value {
+fn describe_attribute((name, kind): &AttributeDefinition) -> Value {
     let mut described = json!({
         "name": name, "type": "string", "multiValued": matches!(kind, List(_)), "required": false,
         "caseExact": false, "mutability": "readWrite", "returned": "default", "uniqueness": "none",
@@ -124,7 +127,7 @@ fn describe((name, kind): &AttributeDefinition) -> Value {
         Flag => described["type"] = json!("boolean"),
         Object(parts) | List(parts) => {
             described["type"] = json!("complex");
-            described["subAttributes"] = parts.iter().map(describe).collect();
+            described["subAttributes"] = parts.iter().map(describe_attribute).collect();
         }
     }
     described
@@ -132,7 +135,7 @@ fn describe((name, kind): &AttributeDefinition) -> Value {
 
 /// Returns a member of a JSON object. Attribute names are case-insensitive in SCIM.
 #[must_use]
-pub fn member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+pub fn json_member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     let found = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| value).filter(|value| !value.is_null())
 }
@@ -147,11 +150,12 @@ fn normalize_object(
     object: &Value,
 ) -> Result<Map<String, Value>, Refusal> {
     if !object.is_object() {
-        return Err(refusal("invalidSyntax", "expected a JSON object"));
+        return Err(scim_refusal("invalidSyntax", "expected a JSON object"));
     }
     let mut normalized = Map::new();
     for definition in definitions {
-        let given = member(object, definition.0).map(|value| normalize_value(*definition, value));
+        let given =
+            json_member(object, definition.0).map(|value| normalize_value(*definition, value));
         let is_empty = |value: &Value| [json!(""), json!([]), json!({})].contains(value);
         if let Some(value) = given.transpose()?.filter(|value| !is_empty(value)) {
             normalized.insert(definition.0.to_owned(), value);
@@ -165,7 +169,8 @@ pub(super) fn normalize_value(
     (name, kind): AttributeDefinition,
     value: &Value,
 ) -> Result<Value, Refusal> {
-    let invalid = || refusal("invalidValue", format!("{name} has the wrong type or is too long"));
+    let invalid =
+        || scim_refusal("invalidValue", format!("{name} has the wrong type or is too long"));
     match (kind, value) {
         (Text, Value::String(text)) if text.len() <= TEXT_BYTES_MAX => Ok(value.clone()),
         (Flag, Value::Bool(_)) => Ok(value.clone()),

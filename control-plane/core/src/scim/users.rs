@@ -6,7 +6,9 @@ use serde_json::Value;
 use writ_model::{Principal, PrincipalId};
 
 use super::schema::ResourceKind::User;
-use super::{ScimResource, ScimUser, ScimWrite, WriteContext, no_resource, patch, refusal};
+use super::{
+    ScimResource, ScimUser, ScimWrite, WriteContext, patch, resource_not_found, scim_refusal,
+};
 use crate::event::Event;
 use crate::federation::claims::user_id_from_name;
 use crate::federation::{ExternalAccount, memberships};
@@ -19,7 +21,7 @@ pub(super) fn decide(
     write: &ScimWrite,
 ) -> Result<Vec<Event>, Refusal> {
     let directory = &context.provider.directory;
-    let known = || directory.users.get(id).ok_or_else(|| no_resource(User, id));
+    let known = || directory.users.get(id).ok_or_else(|| resource_not_found(User, id));
     let (before, attributes) = match write {
         ScimWrite::Create(body) => (None, User.normalize(body)?),
         ScimWrite::Replace(body) => (Some(known()?), User.normalize(body)?),
@@ -31,8 +33,8 @@ pub(super) fn decide(
     };
     let created = before.map_or(context.at, |user| user.resource.created);
     let mut resource = ScimResource { attributes, created, modified: context.at };
-    if directory.by_name.get(&resource.name_key()).is_some_and(|other| other != id) {
-        return Err(refusal("uniqueness", "another user has this userName"));
+    if directory.by_name.get(&resource.lowercase_user_name()).is_some_and(|other| other != id) {
+        return Err(scim_refusal("uniqueness", "another user has this userName"));
     }
     let active = resource.attributes.get("active").and_then(Value::as_bool);
     let (principal, mut events) = match before {
@@ -45,11 +47,11 @@ pub(super) fn decide(
         .deleted
         .get(&principal)
         .map(|it| &it.1)
-        .filter(|_| context.state.are_open(&context.state.groups_of(&principal)));
+        .filter(|_| context.state.are_open_groups(&context.state.groups_of(&principal)));
     let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
     match active.or(returns.map(|_| true)) {
         _ if is_new => disabled_by_scim = active == Some(false),
-        _ if !context.owns(&principal) => {}
+        _ if !context.has_account_for(&principal) => {}
         Some(false) => {
             events = principals::disable(context.state, &principal)?;
             disabled_by_scim |= !events.is_empty();
@@ -76,7 +78,7 @@ pub(super) fn decide(
 impl WriteContext<'_> {
     /// Returns true if `user` has an account at this provider. Administrators may since have linked
     /// a provisioned user to another provider.
-    pub(super) fn owns(&self, user: &PrincipalId) -> bool {
+    pub(super) fn has_account_for(&self, user: &PrincipalId) -> bool {
         let account = self.state.credentials.federation.accounts.get(user);
         account.is_some_and(|account| account.issuer == self.provider.settings.issuer.url)
     }
@@ -90,7 +92,9 @@ impl WriteContext<'_> {
     ) -> Result<Vec<Event>, Refusal> {
         let federation = &self.state.credentials.federation;
         let issuer = &self.provider.settings.issuer.url;
-        let owner = resource.text("externalId").and_then(|id| federation.user(issuer, id));
+        let owner = resource
+            .text_attribute("externalId")
+            .and_then(|id| federation.user_for_account(issuer, id));
         let other = owner.filter(|owner| *owner != principal);
         other.map_or(Ok(Vec::new()), |owner| principals::disable(self.state, owner))
     }
@@ -108,20 +112,24 @@ fn find_or_create(
     let WriteContext { state, name: provider_name, provider, .. } = context;
     let issuer = provider.settings.issuer.url.clone();
     // Without an `externalId`, nobody can log in as the user until an administrator links them.
-    let subject = resource.text("externalId").map_or_else(|| format!("scim:{scim_id}"), Into::into);
-    if let Some(id) = state.credentials.federation.user(&issuer, &subject) {
+    let subject =
+        resource.text_attribute("externalId").map_or_else(|| format!("scim:{scim_id}"), Into::into);
+    if let Some(id) = state.credentials.federation.user_for_account(&issuer, &subject) {
         if provider.directory.by_principal.contains_key(id) {
-            return Err(refusal("uniqueness", format!("{id} already has this externalId")));
+            return Err(scim_refusal("uniqueness", format!("{id} already has this externalId")));
         }
         return Ok((id.clone(), Vec::new()));
     }
-    let name = resource.text("userName").unwrap_or_default();
-    let id =
-        user_id_from_name(name).map_err(|e| refusal("invalidValue", format!("userName: {e}")))?;
-    let id =
-        if provider.directory.deleted.contains_key(&id) { successor(context, &id) } else { id };
+    let name = resource.text_attribute("userName").unwrap_or_default();
+    let id = user_id_from_name(name)
+        .map_err(|e| scim_refusal("invalidValue", format!("userName: {e}")))?;
+    let id = if provider.directory.deleted.contains_key(&id) {
+        next_unused_id(context, &id)
+    } else {
+        id
+    };
     if state.principals.contains_key(&id) {
-        return Err(refusal(
+        return Err(scim_refusal(
             "uniqueness",
             format!(
                 "{id} already exists in Writ with another account; send the user's subject as externalId, or link them with `writ identity-providers link {provider_name} {id} --subject SUBJECT`"
@@ -130,7 +138,7 @@ fn find_or_create(
     }
     let principal = Principal {
         id: id.clone(),
-        display_name: resource.text("displayName").unwrap_or(name).to_owned(),
+        display_name: resource.text_attribute("displayName").unwrap_or(name).to_owned(),
         groups: BTreeSet::new(),
         on_behalf_of: None,
         disabled,
@@ -146,7 +154,7 @@ fn find_or_create(
 /// Returns the ID for a new account with the name of a deleted user, such as `kim-2@example.com`.
 ///
 /// C6: this may be another person, who must not get the first one's records or the rules that name them.
-fn successor(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId {
+fn next_unused_id(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId {
     let (name, domain) =
         first.name().split_at(first.name().find('@').unwrap_or(first.name().len()));
     let mut numbered =
@@ -159,7 +167,7 @@ fn successor(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId {
 fn delete(context: WriteContext<'_>, id: &str, known: &ScimUser) -> Result<Vec<Event>, Refusal> {
     let user = &known.principal;
     let mut events = context.disable_account_owner(&known.resource, user)?;
-    if context.owns(user) {
+    if context.has_account_for(user) {
         let disabled = principals::disable(context.state, user)?;
         if !disabled.is_empty() {
             let user = ScimUser { disabled_by_scim: true, ..known.clone() };
@@ -170,7 +178,11 @@ fn delete(context: WriteContext<'_>, id: &str, known: &ScimUser) -> Result<Vec<E
             });
         }
         events.extend(disabled);
-        events.extend(memberships::regrant(context.state, context.at, [(user, BTreeSet::new())])?);
+        events.extend(memberships::replace_mappings(
+            context.state,
+            context.at,
+            [(user, BTreeSet::new())],
+        )?);
     }
     events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });
     Ok(events)

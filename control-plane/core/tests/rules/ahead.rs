@@ -7,7 +7,7 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs};
 
 use crate::world::*;
 
-fn change() -> ApprovalRequest {
+fn change_request() -> ApprovalRequest {
     let ahead = PreApproval {
         statements: DigestList(vec![[1; 32], [2; 32]]),
         footing: DigestList::default(),
@@ -16,11 +16,11 @@ fn change() -> ApprovalRequest {
 }
 
 /// Returns the request of a statement that is about to run.
-fn statement(key: &str) -> ApprovalRequest {
+fn statement_request(key: &str) -> ApprovalRequest {
     ApprovalRequest { idempotency_key: key.into(), ..request("user:dana", &[]) }
 }
 
-fn run(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
+fn run_statement(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
     Command::Approvals(approvals::ApprovalCommand::RunOfChange {
         change: change.clone(),
         place,
@@ -29,7 +29,7 @@ fn run(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
     })
 }
 
-fn use_of(id: &ApprovalId, key: &str, binding_digest: BindingDigest) -> Command {
+fn use_grant_with(id: &ApprovalId, key: &str, binding_digest: BindingDigest) -> Command {
     Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key: key.into(),
@@ -38,39 +38,42 @@ fn use_of(id: &ApprovalId, key: &str, binding_digest: BindingDigest) -> Command 
     })
 }
 
-fn approved() -> (World, ApprovalId) {
+fn approved_change() -> (World, ApprovalId) {
     let mut world = World::new();
-    let id = world.request("apr-1", change());
+    let id = world.request("apr-1", change_request());
     world.ok(person("user:ben"), vote(&id, true));
     (world, id)
 }
 
 #[test]
 fn each_statement_of_an_approved_change_runs_once() {
-    let (mut world, id) = approved();
+    let (mut world, id) = approved_change();
     assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Granted);
     assert_eq!(world.state.log.level, 1, "older versions would take it for one statement");
     for (place, key) in [(0, "st-10"), (1, "st-11")] {
-        let one = statement(key);
+        let one = statement_request(key);
         let digest = one.binding_digest;
-        let joined = world.ok(node("edge-1"), run(&id, place, one.clone()));
+        let joined = world.ok(node("edge-1"), run_statement(&id, place, one.clone()));
         assert_eq!(kinds(&joined), ["approval_joined"]);
-        assert!(world.ok(node("edge-1"), run(&id, place, one)).is_empty(), "asked twice");
-        assert_eq!(kinds(&world.ok(node("edge-1"), use_of(&id, key, digest))), ["approval_used"]);
-        let again = run(&id, place, statement("st-20"));
+        assert!(world.ok(node("edge-1"), run_statement(&id, place, one)).is_empty(), "asked twice");
+        assert_eq!(
+            kinds(&world.ok(node("edge-1"), use_grant_with(&id, key, digest))),
+            ["approval_used"]
+        );
+        let again = run_statement(&id, place, statement_request("st-20"));
         assert!(matches!(world.refused(node("edge-1"), again), Refusal::NotCovered(..)));
     }
-    let beyond = run(&id, 2, statement("st-21"));
+    let beyond = run_statement(&id, 2, statement_request("st-21"));
     assert!(matches!(world.refused(node("edge-1"), beyond), Refusal::NotCovered(..)));
 }
 
 #[test]
-fn a_change_is_for_who_asked_and_as_its_rules_say() {
-    let (mut world, id) = approved();
+fn pre_approval_requires_the_same_requester_and_terms_and_a_valid_approver() {
+    let (mut world, id) = approved_change();
     let other = |change: fn(&mut ApprovalRequest)| {
-        let mut other = statement("st-10");
+        let mut other = statement_request("st-10");
         change(&mut other);
-        run(&id, 0, other)
+        run_statement(&id, 0, other)
     };
     for command in [
         other(|request| request.principal = "service:batch".parse().expect("id")),
@@ -85,35 +88,35 @@ fn a_change_is_for_who_asked_and_as_its_rules_say() {
         groups: [].into(),
     });
     world.ok(person("user:admin"), leave);
-    let command = run(&id, 0, statement("st-10"));
+    let command = run_statement(&id, 0, statement_request("st-10"));
     assert!(matches!(world.refused(node("edge-1"), command), Refusal::NotCovered(..)));
 }
 
 #[test]
-fn a_change_waits_a_day_and_may_run_for_hours() {
+fn pre_approved_change_runs_only_between_its_grant_and_its_expiry() {
     let mut world = World::new();
-    let id = world.request("apr-1", change());
-    let early = run(&id, 0, statement("st-10"));
+    let id = world.request("apr-1", change_request());
+    let early = run_statement(&id, 0, statement_request("st-10"));
     assert!(matches!(world.refused(node("edge-1"), early), Refusal::NotCovered(..)));
     // Asked for again, it is the same request.
-    let again = ApprovalRequest { idempotency_key: "st-2".into(), ..change() };
+    let again = ApprovalRequest { idempotency_key: "st-2".into(), ..change_request() };
     let again = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: "apr-2".parse().expect("id"),
         request: Box::new(again),
     });
     assert!(world.ok(node("edge-1"), again).is_empty());
-    world.later(AHEAD_EXPIRES.0 - 1);
+    world.advance_ms(AHEAD_EXPIRES.0 - 1);
     world.ok(person("user:ben"), vote(&id, true));
-    world.later(AHEAD_USABLE.0 - 1);
-    world.ok(node("edge-1"), run(&id, 0, statement("st-10")));
-    world.later(DurationMs(1).0);
-    let late = run(&id, 1, statement("st-11"));
+    world.advance_ms(AHEAD_USABLE.0 - 1);
+    world.ok(node("edge-1"), run_statement(&id, 0, statement_request("st-10")));
+    world.advance_ms(DurationMs(1).0);
+    let late = run_statement(&id, 1, statement_request("st-11"));
     assert!(matches!(world.refused(node("edge-1"), late), Refusal::NotCovered(..)));
 }
 
 #[test]
-fn who_asked_for_a_change_takes_it_back() {
-    let (mut world, id) = approved();
+fn requester_can_revoke_a_pre_approved_change() {
+    let (mut world, id) = approved_change();
     let revoke = || {
         Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
             id: id.clone(),
@@ -122,24 +125,24 @@ fn who_asked_for_a_change_takes_it_back() {
     };
     assert!(matches!(world.refused(person("service:batch"), revoke()), Refusal::Forbidden { .. }));
     world.ok(person("user:dana"), revoke());
-    let command = run(&id, 0, statement("st-10"));
+    let command = run_statement(&id, 0, statement_request("st-10"));
     assert!(matches!(world.refused(node("edge-1"), command), Refusal::NotCovered(..)));
 }
 
 #[test]
-fn a_yes_that_comes_at_once_is_for_that_run() {
-    let (mut world, id) = approved();
+fn pre_approval_used_by_the_waiting_session_cannot_run_again() {
+    let (mut world, id) = approved_change();
     // The session that asked still waits, and runs it: nothing is left to run.
     world.ok(node("edge-1"), use_grant(&id));
     assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Used);
-    let command = run(&id, 0, statement("st-10"));
+    let command = run_statement(&id, 0, statement_request("st-10"));
     assert!(matches!(world.refused(node("edge-1"), command), Refusal::NotCovered(..)));
 }
 
 #[test]
-fn one_yes_is_for_one_run_whoever_begins_it() {
-    let (mut world, id) = approved();
-    world.ok(node("edge-1"), run(&id, 0, statement("st-10")));
+fn waiting_session_cannot_use_a_pre_approval_that_another_session_started() {
+    let (mut world, id) = approved_change();
+    world.ok(node("edge-1"), run_statement(&id, 0, statement_request("st-10")));
     // The session that asked still waits, and is too late.
     assert!(matches!(world.refused(node("edge-1"), use_grant(&id)), Refusal::NotCovered(..)));
 }

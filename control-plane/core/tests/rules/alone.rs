@@ -17,14 +17,14 @@ fn certificates(pem: &str) -> Option<CertificateLogin> {
     Some(CertificateLogin { ca_pem: pem.to_owned(), names: CertificateNames::Uri })
 }
 
-fn with(logins: LoginOptions) -> Command {
+fn set_logins(logins: LoginOptions) -> Command {
     Command::Databases(databases::DatabaseCommand::SetEnvironment {
         environment: Environment { logins, ..environment("prod") },
     })
 }
 
-pub(crate) fn trusts(pem: &str) -> Command {
-    with(LoginOptions { certificates: certificates(pem), oauth: None })
+pub(crate) fn trust_ca(pem: &str) -> Command {
+    set_logins(LoginOptions { certificates: certificates(pem), oauth: None })
 }
 
 fn logins(world: &World) -> &LoginOptions {
@@ -32,7 +32,7 @@ fn logins(world: &World) -> &LoginOptions {
 }
 
 #[test]
-fn nothing_that_happens_to_the_other_administrator_ends_the_rule() {
+fn two_admin_rule_stays_on_when_the_other_admin_is_disabled_or_logged_out() {
     use identity::IdentityCommand::{DisablePrincipal, EndTokens};
     for attack in [Some(DisablePrincipal { id: id(BOB) }), Some(EndTokens { id: id(BOB) }), None] {
         let mut world = World::with_two_administrators();
@@ -41,8 +41,8 @@ fn nothing_that_happens_to_the_other_administrator_ends_the_rule() {
         for _ in 0..2 {
             world.propose(&ada(), &world.invitation("user:ben", 1));
             world.refused(ada(), world.invitation(BOB, 2));
-            world.propose(&ada(), &trusts("ada's own"));
-            world.later(2 * LOGIN_KEY_VALID.0);
+            world.propose(&ada(), &trust_ca("ada's own"));
+            world.advance_ms(2 * LOGIN_KEY_VALID.0);
         }
     }
 }
@@ -50,13 +50,13 @@ fn nothing_that_happens_to_the_other_administrator_ends_the_rule() {
 #[test]
 fn a_login_method_is_added_by_two_administrators_and_removed_by_one() {
     let mut world = World::with_one_administrator();
-    world.ok(ada(), trusts("first"));
-    let mut world = world.and_bob();
-    world.approved(ada(), BOB, trusts("second"));
+    world.ok(ada(), trust_ca("first"));
+    let mut world = world.with_bob_logged_in();
+    world.run_approved(ada(), BOB, trust_ca("second"));
     assert_eq!(logins(&world).certificates, certificates("second"));
     let oauth = Some(OauthIssuer { url: "https://id.example".into(), scope: "openid".into() });
-    world.propose(&ada(), &with(LoginOptions { certificates: None, oauth }));
-    world.ok(ada(), with(LoginOptions::default()));
+    world.propose(&ada(), &set_logins(LoginOptions { certificates: None, oauth }));
+    world.ok(ada(), set_logins(LoginOptions::default()));
     assert_eq!(logins(&world), &LoginOptions::default());
 }
 

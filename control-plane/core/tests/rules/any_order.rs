@@ -37,7 +37,7 @@ enum Step {
     Expire,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let (place, person) = (0..6_usize, 0..PEOPLE.len());
     let who = (0..REQUESTERS.len(), 0..SESSIONS);
     prop_oneof![
@@ -56,11 +56,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn key((n, session): Who) -> String {
+fn idempotency_key((n, session): Who) -> String {
     format!("st-{n}-{session}")
 }
 
-fn bound(session: u8) -> BindingDigest {
+fn session_digest(session: u8) -> BindingDigest {
     BindingDigest([3 + session; 32])
 }
 
@@ -77,7 +77,7 @@ impl Run {
         Self { world: World::new(), said: Said::new() }
     }
 
-    fn at(&self, place: usize) -> ApprovalId {
+    fn approval_at(&self, place: usize) -> ApprovalId {
         let ids: Vec<&ApprovalId> = self.world.state.approvals.keys().collect();
         match ids.len() {
             0 => "apr-none".parse().expect("id"),
@@ -85,32 +85,36 @@ impl Run {
         }
     }
 
-    fn of(&self, who: Who) -> ApprovalId {
+    fn approval_of(&self, who: Who) -> ApprovalId {
         let edge = "edge-1".parse().expect("id");
-        let found = self.world.state.seat(&edge, &key(who), None).map(|(a, _)| a.id.clone());
+        let found = self
+            .world
+            .state
+            .find_waiter(&edge, &idempotency_key(who), None)
+            .map(|(a, _)| a.id.clone());
         found.unwrap_or_else(|| "apr-none".parse().expect("id"))
     }
 
-    fn step(&mut self, step: &Step) {
+    fn apply_step(&mut self, step: &Step) {
         let fresh: ApprovalId = format!("apr-{}", self.world.log.len()).parse().expect("id");
         let someone = |n: usize| PEOPLE[n].parse().expect("id");
         let reason = || "r".to_owned();
         let edge = |command| (node("edge-1"), Command::Approvals(command));
         let uses = |id, who, binding_digest| {
-            edge(Ask::UseGrant { id, key: key(who), binding_digest, end_is_told: true })
+            edge(Ask::UseGrant { id, key: idempotency_key(who), binding_digest, end_is_told: true })
         };
         let (actor, command) = match *step {
             Step::Request(who @ (n, session), quorum) => {
                 let mut asked = request(REQUESTERS[n], &[]);
-                asked.idempotency_key = key(who);
+                asked.idempotency_key = idempotency_key(who);
                 asked.session = format!("s-{n}-{session}").parse().expect("id");
-                asked.binding_digest = bound(session);
+                asked.binding_digest = session_digest(session);
                 asked.joint_digest = Some(JointDigest([7; 32]));
                 asked.quorum = quorum;
                 edge(Ask::RequestApproval { id: fresh, request: Box::new(asked) })
             }
             Step::Vote(place, who, approve, sessions) => {
-                let (id, reason) = (self.at(place), reason());
+                let (id, reason) = (self.approval_at(place), reason());
                 let vote = Ask::Vote {
                     id,
                     approve,
@@ -122,21 +126,23 @@ impl Run {
                 return self.vote(person(PEOPLE[who]), Command::Approvals(vote));
             }
             Step::Use(who, digest) => {
-                let digest = if digest { bound(who.1) } else { BindingDigest([99; 32]) };
-                uses(self.of(who), who, digest)
+                let digest = if digest { session_digest(who.1) } else { BindingDigest([99; 32]) };
+                uses(self.approval_of(who), who, digest)
             }
-            Step::Misuse(who, place, session) => uses(self.at(place), who, bound(session)),
+            Step::Misuse(who, place, session) => {
+                uses(self.approval_at(place), who, session_digest(session))
+            }
             Step::Finish(who) => {
-                let id = who.map(|who| self.of(who));
-                let key = who.map(key).unwrap_or_default();
+                let id = who.map(|who| self.approval_of(who));
+                let key = who.map(idempotency_key).unwrap_or_default();
                 edge(Ask::FinishApproval { id, key })
             }
             Step::Cancel(who) => {
-                let (id, key) = (self.of(who), key(who));
+                let (id, key) = (self.approval_of(who), idempotency_key(who));
                 edge(Ask::CancelApproval { id, key, reason: reason() })
             }
             Step::Revoke(place, who) => {
-                let revoke = Ask::RevokeApproval { id: self.at(place), reason: reason() };
+                let revoke = Ask::RevokeApproval { id: self.approval_at(place), reason: reason() };
                 (person(PEOPLE[who]), Command::Approvals(revoke))
             }
             Step::Disable(n) => (
@@ -147,7 +153,7 @@ impl Run {
                 person("user:admin"),
                 Command::Identity(identity::IdentityCommand::EnablePrincipal { id: someone(n) }),
             ),
-            Step::Wait(ms) => return self.world.later(ms),
+            Step::Wait(ms) => return self.world.advance_ms(ms),
             Step::Expire => (ActorName::System, Command::Approvals(Ask::ExpireDue)),
         };
         // Refused or not: what counts is what the log says afterwards.
@@ -181,7 +187,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn wait(&mut self, key: &str, digest: BindingDigest) {
+    fn add_waiter(&mut self, key: &str, digest: BindingDigest) {
         self.waiting.insert(key.to_owned(), digest);
         self.joined.push(key.to_owned());
     }
@@ -189,7 +195,7 @@ impl Seen {
 
 /// Moves the sessions that joined at index `first` or later and are still waiting to the approval
 /// `to`. Returns the number of violations.
-fn moved(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: usize) -> usize {
+fn move_waiters(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: usize) -> usize {
     let Some(from) = seen.get_mut(id) else { return 1 };
     let wrong = usize::from(from.usable_until.is_some());
     let tail = from.joined.split_off(first.min(from.joined.len()));
@@ -201,13 +207,13 @@ fn moved(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: usize) ->
     let Some(to) = seen.get_mut(to) else { return 1 };
     let first = gone.first().is_some_and(|(key, _)| to.joined == [key.as_str()]);
     for (key, digest) in gone.into_iter().skip(1) {
-        to.wait(&key, digest);
+        to.add_waiter(&key, digest);
     }
     wrong + usize::from(!first)
 }
 
 /// Returns the number of statements that ran in violation of C4, and the number that ran in total.
-fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
+fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
     let mut seen: BTreeMap<String, Seen> = BTreeMap::new();
     let (mut ran, mut runs) = (BTreeSet::new(), BTreeSet::new());
     let mut wrong = 0;
@@ -219,22 +225,22 @@ fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
             }
         }
         if let Event::ApprovalMoved { id, to, first_seat } = &envelope.event {
-            wrong += moved(&mut seen, id.as_str(), to.as_str(), *first_seat as usize);
+            wrong += move_waiters(&mut seen, id.as_str(), to.as_str(), *first_seat as usize);
             continue;
         }
-        let Some(id) = envelope.event.approval() else { continue };
+        let Some(id) = envelope.event.approval_id() else { continue };
         let entry = seen.entry(id.to_string()).or_default();
         match &envelope.event {
             Event::ApprovalRequested { request, expires_at, .. } => {
                 entry.requester = request.principal.to_string();
                 entry.quorum = request.quorum as usize;
                 entry.requested_until = *expires_at;
-                entry.wait(&request.idempotency_key, request.binding_digest);
+                entry.add_waiter(&request.idempotency_key, request.binding_digest);
             }
             Event::ApprovalJoined { session, .. } => {
                 // No session may join a request that already has an approving vote.
                 wrong += usize::from(!entry.yes.is_empty() || entry.over);
-                entry.wait(&session.idempotency_key, session.binding_digest);
+                entry.add_waiter(&session.idempotency_key, session.binding_digest);
             }
             Event::ApprovalLeft { key, .. } => {
                 entry.waiting.remove(key);
@@ -278,40 +284,45 @@ fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
 
 proptest! {
     #[test]
-    fn nothing_runs_without_a_proper_grant(steps in prop::collection::vec(step(), 1..80)) {
+    fn random_command_sequences_never_run_a_statement_without_a_valid_grant(steps in prop::collection::vec(step_strategy(), 1..80)) {
         let mut run = Run::new();
         for step in &steps {
-            run.step(step);
+            run.apply_step(step);
         }
-        prop_assert_eq!(judge(&run.world.log, &run.said).0, 0);
+        prop_assert_eq!(count_violations(&run.world.log, &run.said).0, 0);
     }
 }
 
 #[test]
-fn the_judge_sees_what_is_wrong() {
+fn violation_checker_detects_reused_uncovered_and_self_approved_grants() {
     let mut run = Run::new();
     let [one, two, three] = [(0, 0), (0, 1), (0, 2)];
     for who in [one, two, three] {
-        run.step(&Step::Request(who, 1));
+        run.apply_step(&Step::Request(who, 1));
     }
-    run.step(&Step::Vote(0, 2, true, Some(2)));
+    run.apply_step(&Step::Vote(0, 2, true, Some(2)));
     for who in [one, two, three] {
-        run.step(&Step::Use(who, true));
+        run.apply_step(&Step::Use(who, true));
     }
     let (log, said) = (run.world.log, run.said);
-    assert_eq!(judge(&log, &said), (0, 2), "the proper way is open, to the two that were seen");
+    assert_eq!(
+        count_violations(&log, &said),
+        (0, 2),
+        "the proper way is open, to the two that were seen"
+    );
     let mut twice = log.clone();
     twice.extend(log.last().cloned());
-    assert!(judge(&twice, &said).0 > 0, "a second use");
+    assert!(count_violations(&twice, &said).0 > 0, "a second use");
     let less = said.keys().map(|id| (id.clone(), vec![1])).collect();
-    assert_eq!(judge(&log, &less), (1, 2), "a voter who saw one");
+    assert_eq!(count_violations(&log, &less), (1, 2), "a voter who saw one");
     let mut unjoined = log.clone();
     unjoined.retain(|e| !matches!(e.event, Event::ApprovalJoined { .. }));
-    assert_eq!(judge(&unjoined, &said).0, 2, "one that did not join ran, one was moved");
+    assert_eq!(count_violations(&unjoined, &said).0, 2, "one that did not join ran, one was moved");
     let own = |e: &EventEnvelope| {
-        let text = e.stored().replace(r#"{"approver":"user:ben""#, r#"{"approver":"user:dana""#);
+        let text =
+            e.stored_json().replace(r#"{"approver":"user:ben""#, r#"{"approver":"user:dana""#);
         EventEnvelope::read(&text).expect("an event")
     };
     let alone: Vec<EventEnvelope> = log.iter().map(own).collect();
-    assert_eq!(judge(&alone, &said).0, 1, "a vote of the requester");
+    assert_eq!(count_violations(&alone, &said).0, 1, "a vote of the requester");
 }

@@ -20,7 +20,7 @@ use writ_model::{ApprovalId, BindingDigest};
 use crate::world::*;
 
 #[test]
-fn a_second_person_grants_and_the_edge_uses_it_once() {
+fn approved_request_yields_a_single_use_grant() {
     let mut world = World::new();
     let epoch = world.state.epoch;
     let id = world.request("apr-1", request("user:dana", &[]));
@@ -39,7 +39,7 @@ fn a_second_person_grants_and_the_edge_uses_it_once() {
 }
 
 #[test]
-fn nobody_involved_approves() {
+fn requester_chain_agents_and_non_approvers_cannot_vote() {
     let mut world = World::new();
     let admin = || person("user:admin");
     for id in ["user:dana", "service:batch"] {
@@ -78,7 +78,7 @@ fn nobody_involved_approves() {
 }
 
 #[test]
-fn a_quorum_counts_people_not_votes() {
+fn quorum_requires_distinct_voters() {
     let mut world = World::new();
     let mut two = request("user:dana", &[]);
     two.quorum = 2;
@@ -93,7 +93,7 @@ fn a_quorum_counts_people_not_votes() {
 }
 
 #[test]
-fn one_no_ends_it() {
+fn one_denying_vote_denies_the_request() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     let events = world.ok(person("user:ben"), vote(&id, false));
@@ -106,10 +106,10 @@ fn one_no_ends_it() {
 }
 
 #[test]
-fn a_time_out_is_never_an_allow() {
+fn expired_request_cannot_be_approved_or_used() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
-    world.later(30_000);
+    world.advance_ms(30_000);
     // Also before the expiry is in the log.
     assert!(matches!(
         world.refused(person("user:ben"), vote(&id, true)),
@@ -130,11 +130,11 @@ fn a_time_out_is_never_an_allow() {
 }
 
 #[test]
-fn a_grant_that_is_not_used_in_time_ends() {
+fn unused_grant_expires() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     world.ok(person("user:ben"), vote(&id, true));
-    world.later(60_000);
+    world.advance_ms(60_000);
     assert!(matches!(
         world.refused(node("edge-1"), use_grant(&id)),
         Refusal::ApprovalState { status: "expired", .. }
@@ -149,7 +149,7 @@ fn a_grant_that_is_not_used_in_time_ends() {
 }
 
 #[test]
-fn a_grant_covers_only_what_was_approved() {
+fn grant_is_bound_to_its_statement_and_edge() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     world.ok(person("user:ben"), vote(&id, true));
@@ -171,7 +171,7 @@ fn a_grant_covers_only_what_was_approved() {
 }
 
 #[test]
-fn asking_twice_makes_one_request() {
+fn approval_requests_are_deduplicated_by_idempotency_key() {
     let mut world = World::new();
     world.request("apr-1", request("user:dana", &[]));
     let again = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
@@ -190,7 +190,7 @@ fn asking_twice_makes_one_request() {
 }
 
 #[test]
-fn disabling_somebody_ends_what_they_and_their_agents_asked_for() {
+fn disabling_a_user_cancels_their_own_and_their_agents_requests() {
     let mut world = World::new();
     let waiting = world.request("apr-1", request("agent:copilot", &["user:dana"]));
     let mut second = request("user:dana", &[]);
@@ -208,7 +208,7 @@ fn disabling_somebody_ends_what_they_and_their_agents_asked_for() {
 }
 
 #[test]
-fn revoking_takes_back_what_runs() {
+fn approver_can_revoke_a_used_grant() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     world.ok(person("user:ben"), vote(&id, true));
@@ -230,7 +230,7 @@ fn revoking_takes_back_what_runs() {
 
 /// A requester must not escape revocation by flooding the list with other requests.
 #[test]
-fn what_runs_can_be_revoked_however_many_requests_ended_since() {
+fn running_approval_stays_revocable_after_a_flood_of_cancelled_requests() {
     let mut world = World::new();
     let mut first = request("user:dana", &[]);
     first.idempotency_key = "st-0".into();
@@ -247,7 +247,7 @@ fn what_runs_can_be_revoked_however_many_requests_ended_since() {
     world.ok(person("user:ben"), vote(&runs, true));
     world.ok(node("edge-1"), use_grant(&runs));
     for n in 2..ENDED_APPROVALS_KEPT_MAX + 3 {
-        world.later(1);
+        world.advance_ms(1);
         let mut another = request("user:dana", &[]);
         another.idempotency_key = format!("st-{n}");
         let id = world.request(&format!("apr-{n}"), another);
@@ -262,7 +262,7 @@ fn what_runs_can_be_revoked_however_many_requests_ended_since() {
 }
 
 #[test]
-fn cancelling_is_for_the_edge_that_asked() {
+fn only_the_requesting_edge_can_cancel_a_request() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     let cancel = || {
@@ -282,7 +282,7 @@ fn cancelling_is_for_the_edge_that_asked() {
 }
 
 #[test]
-fn nobody_fills_the_list_for_everyone_else() {
+fn pending_requests_are_limited_per_user_including_their_agents() {
     let mut world = World::new();
     let ask = |n: usize, principal: &str, behind: &[&str]| {
         let mut asked = request(principal, behind);
@@ -315,7 +315,7 @@ fn nobody_fills_the_list_for_everyone_else() {
 }
 
 #[test]
-fn an_edge_elsewhere_takes_nobodys_place() {
+fn per_user_pending_limit_is_separate_for_each_environment() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
@@ -348,7 +348,7 @@ fn an_edge_elsewhere_takes_nobodys_place() {
 }
 
 #[test]
-fn one_edge_leaves_room_for_others() {
+fn pending_requests_are_limited_per_edge() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
     let who = |n: usize| format!("user:p{}", n / PENDING_OF_ONE_MAX);
@@ -380,7 +380,7 @@ fn one_edge_leaves_room_for_others() {
 }
 
 #[test]
-fn requests_have_limits_and_a_known_requester() {
+fn request_with_invalid_terms_or_unknown_requester_or_database_is_refused() {
     let mut world = World::new();
     let mut try_with = |change: fn(&mut writ_control_core::ApprovalRequest)| {
         let mut changed = request("user:dana", &[]);
@@ -406,7 +406,7 @@ fn requests_have_limits_and_a_known_requester() {
 }
 
 #[test]
-fn no_text_of_a_request_is_without_a_bound() {
+fn request_with_any_oversized_text_field_is_refused() {
     let mut world = World::new();
     let huge = || "9".repeat(5 * 1024 * 1024);
     let column = || TouchedColumn {

@@ -8,7 +8,7 @@ use writ_model::{DurationMs, EventSeq, Timestamp};
 
 use crate::world::*;
 
-fn writing(kinds: &[&str], tables: &[&str]) -> ApprovalRequest {
+fn write_request(kinds: &[&str], tables: &[&str]) -> ApprovalRequest {
     let column = |table: &&str| TouchedColumn {
         schema: "public".into(),
         relation: (*table).into(),
@@ -36,13 +36,16 @@ fn a_summary_gives_a_row_count_only_if_it_covers_the_whole_effect() {
     for (kinds, tables, action) in cases {
         let limit = if kinds.contains(&"delete") { ", with no row limit" } else { "" };
         assert_eq!(
-            summary::sentence(&writing(kinds, tables)),
+            summary::describe_request(&write_request(kinds, tables)),
             format!("dana wants to {action}, in prod{limit}")
         );
     }
     let cascading =
-        ApprovalRequest { objects: vec!["public.b".into()], ..writing(&["delete"], &["a"]) };
-    assert_eq!(summary::consequence(&cascading), "delete about 12 rows and any related rows in b");
+        ApprovalRequest { objects: vec!["public.b".into()], ..write_request(&["delete"], &["a"]) };
+    assert_eq!(
+        summary::describe_effect(&cascading),
+        "delete about 12 rows and any related rows in b"
+    );
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn step_up_needs_a_recent_login_that_is_later_than_the_request() {
             Refusal::NotAnApprover(..)
         ));
     }
-    world.later(LOGIN_AGE_MAX.0 + 1_000);
+    world.advance_ms(LOGIN_AGE_MAX.0 + 1_000);
     assert!(matches!(
         world.refused(person("user:ben"), vote_after(Some(requested))),
         Refusal::NotAnApprover(..)
@@ -75,7 +78,7 @@ fn step_up_needs_a_recent_login_that_is_later_than_the_request() {
 }
 
 #[test]
-fn only_the_system_moves_a_cursor_and_replacing_a_channel_keeps_it() {
+fn channel_cursor_is_advanced_only_by_the_system_and_survives_replacement() {
     let mut world = World::new();
     let name: writ_model::ChannelName = "ops".parse().expect("a name");
     let add = |destination: &str, replace| {

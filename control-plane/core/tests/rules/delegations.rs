@@ -28,7 +28,7 @@ fn delegate(world: &World, (from, to): (&str, &str), purpose: &str, valid_ms: u6
 }
 
 /// Returns a request by the agent of Ben, who is a DBA and not the agent's sponsor.
-fn held(change: impl FnOnce(&mut ApprovalRequest)) -> (World, ApprovalId) {
+fn pending_agent_request(change: impl FnOnce(&mut ApprovalRequest)) -> (World, ApprovalId) {
     let mut world = World::new();
     world.ok(person("user:ben"), delegate(&world, ("user:ben", "agent:copilot"), "clean up", HOUR));
     let delegation =
@@ -72,8 +72,8 @@ fn only_a_user_delegates_and_only_in_their_own_name() {
 }
 
 #[test]
-fn a_confirmation_comes_first_and_is_not_a_vote() {
-    let (mut world, id) = held(|_| {});
+fn delegator_must_confirm_before_voting_starts_and_cannot_vote() {
+    let (mut world, id) = pending_agent_request(|_| {});
     world.refused(person("user:carol"), approve(&id));
     for other in ["agent:copilot", "user:dana", "user:carol", "user:admin"] {
         world.refused(person(other), confirm(&id, None));
@@ -87,7 +87,8 @@ fn a_confirmation_comes_first_and_is_not_a_vote() {
 
 #[test]
 fn step_up_makes_a_saved_login_insufficient_to_confirm() {
-    let (mut world, id) = held(|it| (it.step_up, it.quorum, it.approvers) = (true, 0, Vec::new()));
+    let (mut world, id) =
+        pending_agent_request(|it| (it.step_up, it.quorum, it.approvers) = (true, 0, Vec::new()));
     world.refused(person("user:ben"), confirm(&id, None));
     world.refused(person("user:ben"), confirm(&id, Some(Timestamp(0))));
     world.ok(person("user:ben"), confirm(&id, Some(world.now)));
@@ -96,7 +97,7 @@ fn step_up_makes_a_saved_login_insufficient_to_confirm() {
 
 #[test]
 fn a_request_of_a_stopped_delegation_cannot_be_confirmed() {
-    let (mut world, id) = held(|_| {});
+    let (mut world, id) = pending_agent_request(|_| {});
     world.clone().ok(person("user:ben"), confirm(&id, None));
     world.ok(
         person("user:ben"),

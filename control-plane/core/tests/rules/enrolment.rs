@@ -1,8 +1,8 @@
 //! Tests of how a node's name is bound to its key (C6).
 
 use writ_control_core::{
-    Command, Event, EventHash, JoinToken, NodeKind, Refusal, Submission, approvals, databases,
-    fleet, seal,
+    Command, Event, EventHash, JoinToken, NodeKind, Refusal, Submission, approvals, chain_events,
+    databases, fleet,
 };
 use writ_model::Timestamp;
 
@@ -14,12 +14,12 @@ fn prod() -> Option<writ_model::EnvironmentName> {
     Some("prod".parse().expect("id"))
 }
 
-fn key(world: &World, name: &str) -> Option<EventHash> {
+fn node_key(world: &World, name: &str) -> Option<EventHash> {
     world.state.nodes[&name.parse().expect("id")].key
 }
 
 #[test]
-fn a_token_for_a_new_edge_does_not_bring_a_living_ones_name() {
+fn ordinary_join_token_cannot_take_an_enrolled_edges_name() {
     let mut world = World::new();
     let issue = world.join_token(NodeKind::Edge, prod(), OTHER, None);
     world.ok(person("user:admin"), issue);
@@ -30,15 +30,15 @@ fn a_token_for_a_new_edge_does_not_bring_a_living_ones_name() {
     let alike = world.refused(node("edge-1"), enroll("\u{435}dge-1"));
     assert!(matches!(alike, Refusal::Invalid(_) | Refusal::Conflict(_)), "{alike}");
     world.ok(node("edge-2"), enroll("edge-2"));
-    assert_eq!(key(&world, "edge-1"), Some(key_of(HASH)), "nothing happened to it");
+    assert_eq!(node_key(&world, "edge-1"), Some(key_of(HASH)), "nothing happened to it");
 }
 
 #[test]
-fn a_lost_disk_is_no_disaster() {
+fn replacement_token_enrols_a_new_key_only_for_the_named_node() {
     let mut world = World::new();
-    let events = world.replace("edge-1", OTHER);
+    let events = world.replace_edge("edge-1", OTHER);
     assert_eq!(kinds(&events), ["join_token_used", "node_enrolled"]);
-    assert_eq!(key(&world, "edge-1"), Some(key_of(OTHER)));
+    assert_eq!(node_key(&world, "edge-1"), Some(key_of(OTHER)));
     let issued = world.log.iter().rev().find_map(|e| match &e.event {
         Event::JoinTokenIssued { replaces, .. } => Some(replaces.clone()),
         _ => None,
@@ -52,7 +52,7 @@ fn a_lost_disk_is_no_disaster() {
 }
 
 #[test]
-fn a_node_enrols_again_with_the_key_that_it_has() {
+fn node_can_re_enrol_with_its_existing_key() {
     let mut world = World::new();
     let issue = world.join_token(NodeKind::Edge, prod(), OTHER, None);
     world.ok(person("user:admin"), issue);
@@ -64,7 +64,7 @@ fn a_node_enrols_again_with_the_key_that_it_has() {
 }
 
 #[test]
-fn a_name_stays_where_it_is() {
+fn enrolled_edges_name_cannot_be_taken_by_a_lake_and_is_freed_by_removal() {
     let mut world = World::new();
     // Earlier versions gave such tokens, and did not keep who did.
     let token = JoinToken {
@@ -88,7 +88,7 @@ fn a_name_stays_where_it_is() {
 
 /// The removed node's records are stored under its name, and a new node would continue that chain.
 #[test]
-fn a_removed_machines_name_is_free_only_where_it_was() {
+fn removed_nodes_name_is_reusable_only_in_the_same_environment() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
@@ -110,7 +110,7 @@ fn a_removed_machines_name_is_free_only_where_it_was() {
 }
 
 #[test]
-fn a_node_is_called_like_nothing_else() {
+fn reserved_and_lookalike_node_names_are_refused() {
     let mut world = World::new();
     for (name, number) in [("control-plane:1", 4), ("lake:x", 5), ("Edge-1", 6)] {
         let refused = world.enroll(name, NodeKind::Edge, Some("prod"), EventHash([number; 32]));
@@ -120,11 +120,11 @@ fn a_node_is_called_like_nothing_else() {
 }
 
 #[test]
-fn a_node_from_before_names_had_keys_is_bound_when_it_renews() {
+fn legacy_node_is_bound_to_its_key_on_renewal() {
     let mut world = World::new();
     let edge = "edge-1".parse().expect("id");
     world.state.nodes.get_mut(&edge).expect("enrolled").key = None;
-    assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
+    assert!(world.state.nodes[&edge].is_bound_to_key(&key_of(OTHER)));
     let renew = |key| {
         Command::Fleet(fleet::FleetCommand::RenewNode {
             certificate_expires_at: Timestamp(10),
@@ -132,14 +132,14 @@ fn a_node_from_before_names_had_keys_is_bound_when_it_renews() {
         })
     };
     world.ok(node("edge-1"), renew(key_of(OTHER)));
-    assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
-    assert!(!world.state.nodes[&edge].is_held_by(&key_of(HASH)));
+    assert!(world.state.nodes[&edge].is_bound_to_key(&key_of(OTHER)));
+    assert!(!world.state.nodes[&edge].is_bound_to_key(&key_of(HASH)));
     let events = world.ok(node("edge-1"), renew(key_of(OTHER)));
     assert!(matches!(events[0], Event::NodeRenewed { key: None, .. }), "it is no other key");
 }
 
 #[test]
-fn lakes_know_whose_records_to_take_and_no_epoch_begins() {
+fn lake_config_tracks_enrolled_edges_without_a_new_epoch() {
     let mut world = World::new();
     let epoch = world.state.epoch;
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), OTHER).expect("enrolled");
@@ -156,7 +156,7 @@ fn lakes_know_whose_records_to_take_and_no_epoch_begins() {
 }
 
 #[test]
-fn edges_know_which_lakes_there_are() {
+fn edge_config_lists_the_enrolled_lakes() {
     let mut world = World::new();
     world.enroll("lake-1", NodeKind::Lake, None, OTHER).expect("enrolled");
     let known = |world: &World| world.state.edge_config(prod().as_ref()).nodes;
@@ -170,7 +170,7 @@ fn edges_know_which_lakes_there_are() {
 }
 
 #[test]
-fn two_writers_of_one_name_are_an_event_once() {
+fn divergence_report_is_logged_once_per_enrolment() {
     let mut world = World::new();
     let report = || {
         Command::Fleet(fleet::FleetCommand::ReportDivergence {
@@ -180,12 +180,12 @@ fn two_writers_of_one_name_are_an_event_once() {
     assert!(matches!(world.refused(person("user:admin"), report()), Refusal::Forbidden { .. }));
     assert_eq!(kinds(&world.ok(node("edge-1"), report())), ["records_diverged"]);
     assert!(world.ok(node("edge-1"), report()).is_empty());
-    world.replace("edge-1", OTHER);
+    world.replace_edge("edge-1", OTHER);
     assert_eq!(world.ok(node("edge-1"), report()).len(), 1, "it is another one now");
 }
 
 #[test]
-fn a_token_replaces_what_is_there() {
+fn replacement_token_requires_an_existing_node_of_the_same_kind() {
     let mut world = World::new();
     world.enroll("lake-1", NodeKind::Lake, None, OTHER).expect("enrolled");
     let mut refused = |kind, environment, name| {
@@ -206,7 +206,7 @@ fn a_token_replaces_what_is_there() {
 }
 
 #[test]
-fn the_log_knows_with_which_event_a_key_lost_its_name() {
+fn departure_records_the_event_that_replaced_or_removed_a_node_key() {
     let mut world = World::new();
     let name = "edge-1".parse().expect("id");
     let gone = |world: &World, key| {
@@ -218,7 +218,7 @@ fn the_log_knows_with_which_event_a_key_lost_its_name() {
         (None, None),
         "one has it, one never had"
     );
-    world.replace("edge-1", OTHER);
+    world.replace_edge("edge-1", OTHER);
     assert_eq!((gone(&world, HASH), gone(&world, OTHER)), (Some((world.state.last, true)), None));
     world.ok(person("user:admin"), remove());
     assert_eq!(gone(&world, OTHER), Some((world.state.last, false)));
@@ -229,7 +229,7 @@ fn the_log_knows_with_which_event_a_key_lost_its_name() {
 }
 
 #[test]
-fn a_renewal_brings_no_other_key() {
+fn renewal_with_a_different_key_is_refused() {
     let mut world = World::new();
     let renew = |key| {
         Command::Fleet(fleet::FleetCommand::RenewNode {
@@ -240,12 +240,12 @@ fn a_renewal_brings_no_other_key() {
     let refused = world.refused(node("edge-1"), renew(key_of(OTHER)));
     assert!(refused.to_string().contains("--replace edge-1"), "{refused}");
     world.ok(node("edge-1"), renew(key_of(HASH)));
-    assert_eq!(key(&world, "edge-1"), Some(key_of(HASH)));
+    assert_eq!(node_key(&world, "edge-1"), Some(key_of(HASH)));
 }
 
 /// Earlier versions allowed a renewal to change the key, and their logs contain such events.
 #[test]
-fn a_key_that_lost_its_name_by_a_renewal_is_out() {
+fn legacy_renewal_with_a_new_key_marks_the_old_key_as_replaced() {
     let mut world = World::new();
     let renewed = Event::NodeRenewed {
         name: "edge-1".parse().expect("id"),
@@ -255,7 +255,7 @@ fn a_key_that_lost_its_name_by_a_renewal_is_out() {
     let command =
         Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
     let submission = Submission { actor: node("edge-1"), at: world.now, command };
-    for envelope in seal(&world.state, &submission, vec![renewed]).expect("sealed") {
+    for envelope in chain_events(&world.state, &submission, vec![renewed]).expect("sealed") {
         world.state.apply(&envelope).expect("applied");
     }
     let edge = "edge-1".parse().expect("id");
@@ -265,7 +265,7 @@ fn a_key_that_lost_its_name_by_a_renewal_is_out() {
 }
 
 #[test]
-fn a_lake_says_nothing_of_databases_and_who_works_with_them() {
+fn lake_cannot_submit_edge_only_commands() {
     let mut world = World::new();
     world.enroll("lake-1", NodeKind::Lake, None, OTHER).expect("enrolled");
     let report = Command::Databases(databases::DatabaseCommand::ReportClassification {

@@ -31,7 +31,7 @@ pub(crate) fn mapping(provider_group: &str, group: &str) -> GroupMapping {
     GroupMapping { provider_group: provider_group.into(), group: group.parse().expect("group") }
 }
 
-pub(crate) fn map(provider_group: &str, group: &str) -> Trust {
+pub(crate) fn mapping_trust(provider_group: &str, group: &str) -> Trust {
     Trust::Mapping {
         provider: "okta".parse().expect("name"),
         mapping: mapping(provider_group, group),
@@ -62,7 +62,11 @@ pub(crate) fn login(provider: &str, changes: &Value) -> Command {
 /// Returns a company whose only administrator has added a provider and two mappings.
 fn company() -> World {
     let mut world = World::new();
-    for trust in [provider("okta"), map("Engineering", "developers"), map("Platform", "admins")] {
+    for trust in [
+        provider("okta"),
+        mapping_trust("Engineering", "developers"),
+        mapping_trust("Platform", "admins"),
+    ] {
         world.ok(person(ADMIN), add(trust));
     }
     world
@@ -161,10 +165,16 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
     let mut world = company();
     world.ok(ActorName::System, login("okta", &json!({ "groups": ["Platform"] })));
     let robot = principal("service:robot", &["admins"], None);
-    world.approved(person(ADMIN), EVE, IdentityCommand::AddPrincipal { principal: robot }.into());
+    world.run_approved(
+        person(ADMIN),
+        EVE,
+        IdentityCommand::AddPrincipal { principal: robot }.into(),
+    );
     let user = "user:ben".parse().expect("id");
     let link = Trust::Link { provider: "okta".parse().expect("name"), subject: "7".into(), user };
-    for trust in [provider("entra"), map("Interns", "dba"), workload(&[("sub", "job")]), link] {
+    for trust in
+        [provider("entra"), mapping_trust("Interns", "dba"), workload(&[("sub", "job")]), link]
+    {
         let change = add(trust);
         let vote = approve(&world.propose(&person(ADMIN), &change), &change);
         for who in [ADMIN, "service:robot", "user:dana"] {
@@ -178,7 +188,7 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
 }
 
 /// Logs in `NAME@example.com` with one group at the provider. Returns the user's ID.
-fn employee(world: &mut World, name: &str, provider_group: &str) -> String {
+fn log_in_employee(world: &mut World, name: &str, provider_group: &str) -> String {
     let email = format!("{name}@example.com");
     let claims = json!({ "sub": name, "email": email, "groups": [provider_group] });
     world.ok(ActorName::System, login("okta", &claims));
@@ -186,7 +196,7 @@ fn employee(world: &mut World, name: &str, provider_group: &str) -> String {
 }
 
 /// Has `approver` approve a new request of `requester`.
-fn approves(world: &mut World, approver: &str, requester: &str) -> Result<(), String> {
+fn try_approve(world: &mut World, approver: &str, requester: &str) -> Result<(), String> {
     let (number, mut asked) = (world.log.len(), request(requester, &[]));
     asked.idempotency_key = format!("st-{number}");
     let id = world.request(&format!("apr-{number}"), asked);
@@ -196,23 +206,25 @@ fn approves(world: &mut World, approver: &str, requester: &str) -> Result<(), St
 #[test]
 fn an_ordinary_user_does_not_count_as_a_second_administrator() {
     let mut world = company();
-    let user = employee(&mut world, "kim", "Engineering");
+    let user = log_in_employee(&mut world, "kim", "Engineering");
     assert_eq!(kinds(&world.ok(person(ADMIN), add(provider("entra")))), ["trust_added"]);
     // The only administrator needs nobody to confirm an assignment.
     world.ok(person(ADMIN), set_groups(&user, &["dba"]));
-    approves(&mut world, &user, "user:dana").expect("confirmed");
+    try_approve(&mut world, &user, "user:dana").expect("confirmed");
 }
 
 #[test]
 fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     let mut world = company();
-    let (ben, kim) =
-        (employee(&mut world, "ben", "Engineering"), employee(&mut world, "kim", "Platform"));
-    let said = approves(&mut world, "user:ben", &ben).expect_err("the same name");
+    let (ben, kim) = (
+        log_in_employee(&mut world, "ben", "Engineering"),
+        log_in_employee(&mut world, "kim", "Platform"),
+    );
+    let said = try_approve(&mut world, "user:ben", &ben).expect_err("the same name");
     assert!(said.contains("may be the same person"), "{said}");
-    approves(&mut world, "user:carol", &ben).expect("control: another name");
+    try_approve(&mut world, "user:carol", &ben).expect("control: another name");
 
-    let admin = employee(&mut world, "admin", "Platform");
+    let admin = log_in_employee(&mut world, "admin", "Platform");
     let request = world.propose(&person(ADMIN), &add(provider("entra")));
     assert!(matches!(
         world.refused(person(&admin), vote(&request, true)),
@@ -231,7 +243,7 @@ fn an_authentication_time_in_the_future_is_ignored() {
 }
 
 #[test]
-fn the_configured_administrator_is_claimed_once() {
+fn only_one_provider_account_can_claim_the_bootstrap_administrator() {
     let mut world = World::empty();
     let token_key = TokenKey { id: "t1".into(), ed25519_public: vec![1; 32] };
     let id = "user:eve_lee@example.com";
@@ -280,7 +292,7 @@ fn a_workload_must_match_issuer_audience_and_every_claim() {
             .state
             .credentials
             .federation
-            .workload(&serde_json::from_value(claims).expect("claims"))
+            .match_workload_rule(&serde_json::from_value(claims).expect("claims"))
             .is_ok()
     };
     assert!(matches(valid.clone()));
@@ -314,10 +326,10 @@ fn an_issuer_needs_tls_unless_it_is_on_this_machine() {
 fn the_author_of_a_workload_rule_cannot_approve_its_statements() {
     let mut world = World::with_two_administrators();
     for (who, other) in [(ADA, BOB), (BOB, ADA)] {
-        world.approved(person(who), other, set_groups(who, &["admins", "dba"]));
+        world.run_approved(person(who), other, set_groups(who, &["admins", "dba"]));
     }
-    world.approved(person(ADA), BOB, add(workload(&[("sub", "job")])));
-    approves(&mut world, BOB, "service:batch").expect("the control: he only approved the rule");
+    world.run_approved(person(ADA), BOB, add(workload(&[("sub", "job")])));
+    try_approve(&mut world, BOB, "service:batch").expect("the control: he only approved the rule");
     world.ok(person(ADA), remove(TrustRemoval::Workload { name: "ci".parse().expect("name") }));
-    approves(&mut world, ADA, "service:batch").expect_err("its session may be open");
+    try_approve(&mut world, ADA, "service:batch").expect_err("its session may be open");
 }

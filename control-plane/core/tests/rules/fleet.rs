@@ -3,8 +3,8 @@
 mod deployment;
 
 use writ_control_core::{
-    ChainError, Command, EVENT_BYTES_MAX, EventHash, NodeKind, Refusal, Submission, databases,
-    decide, fleet, seal,
+    ChainError, Command, EVENT_BYTES_MAX, EventHash, NodeKind, Refusal, Submission, chain_events,
+    databases, decide, fleet,
 };
 use writ_model::ColumnRef;
 use writ_model::config::{ClassificationSource, ColumnClassification};
@@ -33,7 +33,7 @@ fn report(columns: Vec<ColumnClassification>) -> Command {
 }
 
 #[test]
-fn what_people_say_of_a_column_stays() {
+fn classification_override_survives_later_edge_reports() {
     let mut world = World::new();
     let columns = vec![detected("ssn", Some("pii.ssn")), detected("email", Some("pii.email"))];
     let epoch = world.state.epoch.0;
@@ -61,7 +61,7 @@ fn what_people_say_of_a_column_stays() {
     assert_eq!(seen[0].source, ClassificationSource::Override);
 }
 
-fn say(column: ColumnRef, ahead: bool) -> Command {
+fn tag_as_email(column: ColumnRef, ahead: bool) -> Command {
     let (database, reason) = ("shop".parse().expect("id"), "a test".into());
     let tag = Some("pii.email".parse().expect("tag"));
     Command::Databases(databases::DatabaseCommand::OverrideClassification {
@@ -74,7 +74,7 @@ fn say(column: ColumnRef, ahead: bool) -> Command {
 }
 
 #[test]
-fn a_slip_in_a_tag_is_said_with_the_one_that_was_meant() {
+fn misspelled_tag_is_refused_with_a_suggestion() {
     let mut world = World::new();
     let mut tagged = |text: &str, ahead: bool| {
         let Command::Databases(databases::DatabaseCommand::OverrideClassification {
@@ -82,7 +82,7 @@ fn a_slip_in_a_tag_is_said_with_the_one_that_was_meant() {
             column,
             reason,
             ..
-        }) = say(column("email"), ahead)
+        }) = tag_as_email(column("email"), ahead)
         else {
             unreachable!("that is what it is")
         };
@@ -104,25 +104,26 @@ fn a_slip_in_a_tag_is_said_with_the_one_that_was_meant() {
 }
 
 #[test]
-fn a_slip_in_a_columns_name_is_said_with_the_one_that_was_meant() {
+fn misspelled_column_is_refused_with_a_suggestion() {
     let mut world = World::new();
-    world.ok(person("user:ben"), say(column("emial"), false));
+    world.ok(person("user:ben"), tag_as_email(column("emial"), false));
     world.ok(node("edge-1"), report(vec![detected("email", None), detected("tier", None)]));
-    let refused = world.refused(person("user:ben"), say(column("emaill"), false)).to_string();
+    let refused =
+        world.refused(person("user:ben"), tag_as_email(column("emaill"), false)).to_string();
     assert!(refused.contains("did you mean public.customers.email?"), "{refused}");
     let far = ColumnRef { schema: "x".into(), relation: "y".into(), column: "z".into() };
-    let refused = world.refused(person("user:ben"), say(far.clone(), false)).to_string();
+    let refused = world.refused(person("user:ben"), tag_as_email(far.clone(), false)).to_string();
     assert!(!refused.contains("did you mean") && refused.contains("--ahead"), "{refused}");
-    assert_eq!(world.ok(person("user:ben"), say(far, true)).len(), 1, "it comes later");
-    assert_eq!(world.ok(person("user:ben"), say(column("email"), false)).len(), 1);
+    assert_eq!(world.ok(person("user:ben"), tag_as_email(far, true)).len(), 1, "it comes later");
+    assert_eq!(world.ok(person("user:ben"), tag_as_email(column("email"), false)).len(), 1);
 }
 
 #[test]
-fn what_people_said_of_a_column_can_be_taken_back() {
+fn resetting_an_override_restores_the_detected_classification() {
     let mut world = World::new();
     let before = vec![detected("email", None)];
     world.ok(node("edge-1"), report(before.clone()));
-    world.ok(person("user:ben"), say(column("email"), false));
+    world.ok(person("user:ben"), tag_as_email(column("email"), false));
     let reset = || {
         Command::Databases(databases::DatabaseCommand::ResetClassification {
             database: "shop".parse().expect("id"),
@@ -139,7 +140,7 @@ fn what_people_said_of_a_column_can_be_taken_back() {
 /// A restarted edge samples different rows. That alone must not start a new epoch for the whole
 /// environment.
 #[test]
-fn a_report_that_only_words_it_differently_changes_nothing() {
+fn classification_report_with_the_same_tags_starts_no_epoch() {
     let mut world = World::new();
     let found = |tag: Option<&str>, confidence_percent, reason: &str| {
         let reason = reason.to_owned();
@@ -162,18 +163,21 @@ fn a_report_that_only_words_it_differently_changes_nothing() {
 /// Names are sent to every node of the environment. Megabyte-long names once produced a
 /// configuration that no node could accept.
 #[test]
-fn names_are_no_longer_than_a_databases() {
+fn classification_with_an_oversized_table_name_is_refused() {
     let mut world = World::new();
     let long = |bytes| ColumnRef { relation: "t".repeat(bytes), ..column("email") };
     let found = |bytes| ColumnClassification { column: long(bytes), ..detected("email", None) };
     assert!(matches!(world.refused(node("edge-1"), report(vec![found(257)])), Refusal::Invalid(_)));
-    assert!(matches!(world.refused(person("user:ben"), say(long(257), true)), Refusal::Invalid(_)));
-    world.ok(person("user:ben"), say(long(256), true));
+    assert!(matches!(
+        world.refused(person("user:ben"), tag_as_email(long(257), true)),
+        Refusal::Invalid(_)
+    ));
+    world.ok(person("user:ben"), tag_as_email(long(256), true));
     world.ok(node("edge-1"), report(vec![found(256)]));
 }
 
 #[test]
-fn a_database_with_a_hundred_thousand_columns_is_classified() {
+fn large_classification_report_is_split_into_events_of_one_epoch() {
     let mut world = World::new();
     let long = |n: usize| ColumnRef {
         schema: "s".repeat(63),
@@ -187,7 +191,7 @@ fn a_database_with_a_hundred_thousand_columns_is_classified() {
     world.ok(node("edge-1"), report(columns.clone()));
     let made = &world.log[before..];
     assert!(made.len() > 1, "one event could not hold them");
-    assert!(made.iter().all(|event| event.stored().len() < EVENT_BYTES_MAX / 2));
+    assert!(made.iter().all(|event| event.stored_json().len() < EVENT_BYTES_MAX / 2));
     assert_eq!(world.state.epoch.0, epoch + 1, "E5: edges get them as one");
     let known = |world: &World| world.state.classifications[&"shop".parse().expect("id")].clone();
     assert_eq!(*known(&world).detected, columns);
@@ -202,19 +206,19 @@ fn a_database_with_a_hundred_thousand_columns_is_classified() {
 
 /// The lake ingests events in order, so one rejected event would block all later ones.
 #[test]
-fn no_event_is_made_that_the_lake_could_not_keep() {
+fn oversized_event_is_refused() {
     let world = World::new();
     let mut huge = database("shop");
     huge.dbname = "x".repeat(EVENT_BYTES_MAX);
     let command = Command::Databases(databases::DatabaseCommand::SetDatabase { database: huge });
     let submission = Submission { actor: person("user:admin"), at: world.now, command };
     let events = decide(&world.state, &submission, &|_| Ok(())).expect("decided");
-    let refused = seal(&world.state, &submission, events).expect_err("too large");
+    let refused = chain_events(&world.state, &submission, events).expect_err("too large");
     assert!(matches!(refused, ChainError::TooLarge { bytes } if bytes > EVENT_BYTES_MAX));
 }
 
 #[test]
-fn an_edge_reports_only_what_it_serves_and_saw() {
+fn edge_cannot_classify_another_environments_database_or_report_overrides() {
     let mut world = World::new();
     let staging = Command::Databases(databases::DatabaseCommand::SetEnvironment {
         environment: environment("staging"),
@@ -230,7 +234,7 @@ fn an_edge_reports_only_what_it_serves_and_saw() {
 }
 
 #[test]
-fn a_join_token_opens_one_door_once() {
+fn join_token_is_single_use_expires_and_is_bound_to_a_node_kind() {
     let mut world = World::new();
     let hash = EventHash([1; 32]);
     let prod = || Some("prod".parse().expect("id"));
@@ -246,13 +250,13 @@ fn a_join_token_opens_one_door_once() {
     let twice = world.refused(node("f"), enroll("f", NodeKind::Edge, prod()));
     assert!(matches!(twice, Refusal::JoinToken(_)));
     world.ok(person("user:admin"), issue);
-    world.later(60_000);
+    world.advance_ms(60_000);
     let late = world.refused(node("f"), enroll("f", NodeKind::Edge, prod()));
     assert!(matches!(late, Refusal::JoinToken("has expired")));
 }
 
 #[test]
-fn a_node_serves_under_plain_names() {
+fn enrolment_with_invalid_host_names_is_refused() {
     let mut world = World::new();
     let hash = EventHash([1; 32]);
     let issue = world.join_token(NodeKind::Lake, None, hash, None);
@@ -268,7 +272,7 @@ fn a_node_serves_under_plain_names() {
 }
 
 #[test]
-fn a_removed_edge_reports_nothing() {
+fn removed_edge_cannot_report_classifications() {
     let mut world = World::new();
     world.ok(node("edge-1"), report(vec![]));
     let remove =

@@ -6,7 +6,7 @@ use writ_model::config::{PolicyFile, TokenKey};
 use crate::world::*;
 
 #[test]
-fn only_administrators_change_things() {
+fn only_administrators_can_add_principals() {
     let mut world = World::new();
     let add = || {
         Command::Identity(identity::IdentityCommand::AddPrincipal {
@@ -25,7 +25,7 @@ fn only_administrators_change_things() {
 }
 
 #[test]
-fn an_agent_has_somebody_behind_it_and_nobody_else_has() {
+fn agents_require_a_valid_sponsor_and_other_principals_cannot_have_one() {
     let mut world = World::new();
     for (id, behind) in [
         ("agent:x", None),
@@ -42,7 +42,7 @@ fn an_agent_has_somebody_behind_it_and_nobody_else_has() {
 }
 
 #[test]
-fn delegation_has_a_depth() {
+fn delegation_chain_depth_is_limited() {
     let mut world = World::new();
     let mut behind = "user:dana".to_owned();
     let mut depth = 0;
@@ -62,7 +62,7 @@ fn delegation_has_a_depth() {
 }
 
 #[test]
-fn somebody_must_stay_administrator() {
+fn last_administrator_cannot_be_disabled_or_demoted() {
     let mut world = World::new();
     let id = || "user:admin".parse().expect("id");
     let disable = || Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id() });
@@ -90,7 +90,7 @@ fn somebody_must_stay_administrator() {
     let enable = Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id() });
     let refusal = world.refused(person("user:admin"), enable.clone());
     assert!(matches!(refusal, Refusal::Actor(_)), "disabled is refused everywhere: {refusal}");
-    world.later(identity::administrators::REMEMBERED.0);
+    world.advance_ms(identity::administrators::REMEMBERED.0);
     world.ok(person("user:ben"), enable);
 }
 
@@ -115,7 +115,7 @@ fn policies_that_do_not_compile_change_nothing() {
 }
 
 #[test]
-fn there_is_one_beginning() {
+fn bootstrap_runs_only_once_and_only_as_the_system() {
     let mut world = World::new();
     let bootstrap = |actor| {
         (
@@ -134,7 +134,7 @@ fn there_is_one_beginning() {
 }
 
 #[test]
-fn a_name_that_passes_for_another_is_refused() {
+fn lookalike_user_group_environment_and_database_names_are_refused() {
     let mut world = World::new();
     let add = |name: &str| {
         Command::Identity(identity::IdentityCommand::AddPrincipal {

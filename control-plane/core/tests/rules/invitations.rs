@@ -74,18 +74,18 @@ impl World {
     }
 
     /// Logs Bob in, which turns the rule on.
-    pub(crate) fn and_bob(mut self) -> Self {
+    pub(crate) fn with_bob_logged_in(mut self) -> Self {
         self.redeem(BOB, 102).expect("the rule is off");
         self
     }
 
     pub(crate) fn with_two_administrators() -> Self {
-        Self::with_one_administrator().and_bob()
+        Self::with_one_administrator().with_bob_logged_in()
     }
 }
 
 #[test]
-fn an_invitation_works_once_in_time_and_for_whom_it_names() {
+fn invitation_is_single_use_expires_and_is_bound_to_its_user() {
     let mut world = World::new();
     world.invite("user:admin", "user:dana", 1);
     assert!(matches!(world.redeem("user:ben", 1), Err(Refusal::Invitation(_))), "somebody else's");
@@ -94,14 +94,14 @@ fn an_invitation_works_once_in_time_and_for_whom_it_names() {
     assert_eq!(world.keys("user:dana"), [key(1)]);
     assert!(matches!(world.redeem("user:dana", 1), Err(Refusal::Invitation(_))), "twice");
     world.invite("user:admin", "user:dana", 3);
-    world.later(60_000);
+    world.advance_ms(60_000);
     assert!(matches!(world.redeem("user:dana", 3), Err(Refusal::Invitation(_))), "too late");
-    world.later(LOGIN_KEY_VALID.0);
+    world.advance_ms(LOGIN_KEY_VALID.0);
     assert_eq!(world.keys("user:dana"), [], "a key ends too");
 }
 
 #[test]
-fn only_administrators_in_person_invite_and_only_people() {
+fn only_human_administrators_can_invite_and_only_users_can_be_invited() {
     let mut world = World::new();
     let expires_at = Timestamp(world.now.0 + 1);
     let invite = |who: &str, expires_at| {
@@ -123,7 +123,7 @@ fn only_administrators_in_person_invite_and_only_people() {
 }
 
 #[test]
-fn whoever_was_disabled_needs_a_new_invitation() {
+fn disabling_a_user_voids_their_login_keys_and_invitations() {
     let mut world = World::new();
     world.invite("user:admin", "user:dana", 1);
     world.redeem("user:dana", 1).expect("redeemed");
@@ -141,7 +141,7 @@ fn whoever_was_disabled_needs_a_new_invitation() {
 }
 
 #[test]
-fn an_agent_has_no_group_that_its_person_lacks() {
+fn agent_is_a_group_member_only_if_its_sponsor_is() {
     let mut world = World::new();
     let decides = |world: &World| world.state.is_member(&id("agent:copilot"), &["dba"]);
     assert!(
@@ -153,7 +153,7 @@ fn an_agent_has_no_group_that_its_person_lacks() {
 }
 
 #[test]
-fn tokens_of_programs_are_for_who_answers_for_them() {
+fn only_sponsors_issue_agent_tokens_and_only_admins_issue_service_tokens() {
     let mut world = World::new();
     let sub = principal("agent:sub", &[], Some("agent:copilot"));
     world.ok(
@@ -186,11 +186,11 @@ fn an_invitation_from_before_the_rule_admits_only_a_new_user_with_open_groups() 
     for (who, number) in [(BOB, 1), ("user:ben", 2), ("user:dana", 3), ("user:dana", 4)] {
         world.invite(ADA, who, number);
     }
-    let mut world = world.and_bob();
+    let mut world = world.with_bob_logged_in();
     world.redeem("user:dana", 3).expect("a new developer");
     for (who, number) in [(BOB, 1), ("user:ben", 2), ("user:dana", 4)] {
         assert!(matches!(world.redeem(who, number), Err(Refusal::Invitation(_))), "{who}");
-        world.approved(person(ADA), BOB, world.invitation(who, number + 10));
+        world.run_approved(person(ADA), BOB, world.invitation(who, number + 10));
         world.redeem(who, number + 10).expect("the control: an approved invitation");
     }
 }

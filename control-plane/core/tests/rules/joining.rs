@@ -19,7 +19,7 @@ fn digest(n: u16) -> BindingDigest {
 }
 
 /// Returns the request of session `n` of a connection pool.
-fn pooled(n: u16) -> ApprovalRequest {
+fn pool_request(n: u16) -> ApprovalRequest {
     let mut request = request("user:dana", &[]);
     request.idempotency_key = format!("st-{n}");
     request.session = format!("s-{n}").parse().expect("id");
@@ -30,15 +30,15 @@ fn pooled(n: u16) -> ApprovalRequest {
     request
 }
 
-fn asks(n: u16) -> Command {
+fn ask_approval(n: u16) -> Command {
     let id = format!("apr-{n}").parse().expect("id");
     Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id,
-        request: Box::new(pooled(n)),
+        request: Box::new(pool_request(n)),
     })
 }
 
-fn uses(id: &ApprovalId, key: u16, binding: u16) -> Command {
+fn use_grant_as(id: &ApprovalId, key: u16, binding: u16) -> Command {
     let key = format!("st-{key}");
     Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
@@ -48,7 +48,7 @@ fn uses(id: &ApprovalId, key: u16, binding: u16) -> Command {
     })
 }
 
-fn gives_up(id: &ApprovalId, n: u16) -> Command {
+fn cancel_session(id: &ApprovalId, n: u16) -> Command {
     Command::Approvals(approvals::ApprovalCommand::CancelApproval {
         id: id.clone(),
         key: format!("st-{n}"),
@@ -61,9 +61,9 @@ fn id(text: &str) -> ApprovalId {
 }
 
 /// Submits requests from sessions 1 to `n` of `edge-1`, and returns the id of the first request.
-fn pool(world: &mut World, n: u16) -> ApprovalId {
+fn request_from_pool(world: &mut World, n: u16) -> ApprovalId {
     for session in 1..=n {
-        world.ok(node("edge-1"), asks(session));
+        world.ok(node("edge-1"), ask_approval(session));
     }
     id("apr-1")
 }
@@ -73,36 +73,36 @@ fn statuses(world: &World, id: &ApprovalId) -> Vec<&'static str> {
 }
 
 #[test]
-fn one_approval_is_a_grant_for_each_that_waits() {
+fn one_approval_gives_each_joined_session_a_single_use_grant() {
     let mut world = World::new();
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(1))), ["approval_requested"]);
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(2))), ["approval_joined"]);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(1))), ["approval_requested"]);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(2))), ["approval_joined"]);
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([9; 32])).expect("enrolled");
-    assert_eq!(kinds(&world.ok(node("edge-2"), asks(3))), ["approval_joined"]);
-    assert!(world.ok(node("edge-2"), asks(3)).is_empty(), "asking twice makes one seat");
+    assert_eq!(kinds(&world.ok(node("edge-2"), ask_approval(3))), ["approval_joined"]);
+    assert!(world.ok(node("edge-2"), ask_approval(3)).is_empty(), "asking twice makes one seat");
     assert_eq!(world.state.approvals.len(), 1);
     let id = id("apr-1");
     let events = world.ok(person("user:ben"), vote_for(&id, true, Some(3)));
     assert_eq!(kinds(&events), ["approval_voted", "approval_granted"]);
     for (edge, n) in [("edge-1", 2), ("edge-2", 3)] {
-        assert_eq!(kinds(&world.ok(node(edge), uses(&id, n, n))), ["approval_used"]);
+        assert_eq!(kinds(&world.ok(node(edge), use_grant_as(&id, n, n))), ["approval_used"]);
         assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Granted);
-        let twice = world.refused(node(edge), uses(&id, n, n));
+        let twice = world.refused(node(edge), use_grant_as(&id, n, n));
         assert!(matches!(twice, Refusal::ApprovalState { status: "used", .. }), "{twice}");
     }
-    world.ok(node("edge-1"), uses(&id, 1, 1));
+    world.ok(node("edge-1"), use_grant_as(&id, 1, 1));
     assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Used);
 }
 
 #[test]
-fn a_grant_is_its_sessions_own() {
+fn session_cannot_use_another_sessions_grant() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([9; 32])).expect("enrolled");
-    let id = pool(&mut world, 2);
+    let id = request_from_pool(&mut world, 2);
     world.ok(person("user:ben"), vote_for(&id, true, Some(2)));
     // A session that did not join, by its own key or by none; one that did, from another edge.
     for (edge, key, binding) in [("edge-1", 7, 7), ("edge-2", 1, 1)] {
-        let refusal = world.refused(node(edge), uses(&id, key, binding));
+        let refusal = world.refused(node(edge), use_grant_as(&id, key, binding));
         assert!(matches!(refusal, Refusal::Forbidden { .. }), "{refusal}");
     }
     let nameless = Command::Approvals(approvals::ApprovalCommand::UseGrant {
@@ -113,16 +113,16 @@ fn a_grant_is_its_sessions_own() {
     });
     assert!(matches!(world.refused(node("edge-1"), nameless), Refusal::Forbidden { .. }));
     // Another session's seat does not cover what this session would run.
-    let refusal = world.refused(node("edge-1"), uses(&id, 1, 2));
+    let refusal = world.refused(node("edge-1"), use_grant_as(&id, 1, 2));
     assert!(matches!(refusal, Refusal::NotCovered(..)), "{refusal}");
-    world.ok(node("edge-1"), uses(&id, 1, 1));
-    world.ok(node("edge-1"), uses(&id, 2, 2));
+    world.ok(node("edge-1"), use_grant_as(&id, 1, 1));
+    world.ok(node("edge-1"), use_grant_as(&id, 2, 2));
 }
 
 #[test]
-fn only_what_is_the_same_in_everything_but_the_session_joins() {
+fn session_joins_a_pending_request_only_if_it_is_identical() {
     let mut world = World::new();
-    world.ok(node("edge-1"), asks(1));
+    world.ok(node("edge-1"), ask_approval(1));
     let admin = || person("user:admin");
     world.ok(
         admin(),
@@ -153,9 +153,9 @@ fn only_what_is_the_same_in_everything_but_the_session_joins() {
         |r| r.rules.clear(),
     ];
     for (n, change) in (100_u16..).zip(changes) {
-        let mut other = pooled(n);
+        let mut other = pool_request(n);
         change(&mut other);
-        let same = other == pooled(n);
+        let same = other == pool_request(n);
         let id = format!("apr-{n}").parse().expect("id");
         let asked = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
             id,
@@ -169,10 +169,10 @@ fn only_what_is_the_same_in_everything_but_the_session_joins() {
 /// E5: an unrelated new table starts a new epoch. That must neither invalidate a request nor make
 /// it a different request.
 #[test]
-fn another_epoch_is_no_other_request() {
+fn request_from_a_different_epoch_still_joins() {
     let mut world = World::new();
-    let id = pool(&mut world, 1);
-    let mut later = pooled(2);
+    let id = request_from_pool(&mut world, 1);
+    let mut later = pool_request(2);
     later.epoch = Epoch(6);
     for _ in 0..2 {
         let request = Box::new(later.clone());
@@ -186,16 +186,16 @@ fn another_epoch_is_no_other_request() {
     }
     assert_eq!(statuses(&world, &id), ["pending", "pending"]);
     world.ok(person("user:ben"), vote_for(&id, true, Some(2)));
-    world.ok(node("edge-1"), uses(&id, 2, 2));
+    world.ok(node("edge-1"), use_grant_as(&id, 2, 2));
 }
 
 #[test]
-fn nobody_approves_more_than_they_saw() {
+fn sessions_beyond_the_voted_count_move_to_a_follow_up_request() {
     let mut world = World::new();
-    let first = pool(&mut world, 1);
+    let first = request_from_pool(&mut world, 1);
     // One was shown; a storm comes before the vote.
     for n in 2..=300 {
-        world.ok(node("edge-1"), asks(n));
+        world.ok(node("edge-1"), ask_approval(n));
     }
     let unsaid = world.refused(person("user:ben"), vote(&first, true));
     assert!(matches!(unsaid, Refusal::HowMany { waiting: 300, .. }), "{unsaid}");
@@ -210,27 +210,31 @@ fn nobody_approves_more_than_they_saw() {
     let parent = &world.state.approvals[&first];
     let rest = &world.state.approvals[&next];
     assert_eq!((parent.follow_up.as_ref(), rest.votes.len()), (Some(&next), 0));
-    assert_eq!(rest.expires_at, world.now.plus(pooled(1).expires), "they wait no longer for it");
-    assert_eq!(rest.request.session, pooled(2).session);
+    assert_eq!(
+        rest.expires_at,
+        world.now.plus(pool_request(1).expires),
+        "they wait no longer for it"
+    );
+    assert_eq!(rest.request.session, pool_request(2).session);
     // Those that were not seen cannot use what was approved.
-    let refusal = world.refused(node("edge-1"), uses(&first, 2, 2));
+    let refusal = world.refused(node("edge-1"), use_grant_as(&first, 2, 2));
     assert!(matches!(refusal, Refusal::Forbidden { .. }), "{refusal}");
-    let refusal = world.refused(node("edge-1"), uses(&next, 2, 2));
+    let refusal = world.refused(node("edge-1"), use_grant_as(&next, 2, 2));
     assert!(matches!(refusal, Refusal::ApprovalState { status: "pending", .. }), "{refusal}");
-    world.ok(node("edge-1"), uses(&first, 1, 1));
+    world.ok(node("edge-1"), use_grant_as(&first, 1, 1));
     // More may join the rest, and all of it goes on with one more vote.
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(301))), ["approval_joined"]);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(301))), ["approval_joined"]);
     world.ok(person("user:ben"), vote_for(&next, true, Some(300)));
     for n in 2..=301 {
-        world.ok(node("edge-1"), uses(&next, n, n));
+        world.ok(node("edge-1"), use_grant_as(&next, n, n));
     }
 }
 
 #[test]
-fn what_somebody_approved_does_not_grow() {
+fn session_cannot_join_a_request_that_has_a_vote() {
     let mut world = World::new();
     let two = |n| {
-        let mut request = pooled(n);
+        let mut request = pool_request(n);
         request.quorum = 2;
         let id = format!("apr-{n}").parse().expect("id");
         Command::Approvals(approvals::ApprovalCommand::RequestApproval {
@@ -257,67 +261,67 @@ fn what_somebody_approved_does_not_grow() {
 }
 
 #[test]
-fn who_comes_after_the_decision_asks_anew() {
+fn session_arriving_after_the_decision_creates_a_new_request() {
     let mut world = World::new();
-    let first = pool(&mut world, 2);
+    let first = request_from_pool(&mut world, 2);
     world.ok(person("user:ben"), vote_for(&first, true, Some(2)));
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(3))), ["approval_requested"]);
-    let late = world.refused(node("edge-1"), uses(&first, 3, 3));
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(3))), ["approval_requested"]);
+    let late = world.refused(node("edge-1"), use_grant_as(&first, 3, 3));
     assert!(matches!(late, Refusal::Forbidden { .. }), "{late}");
     world.ok(person("user:ben"), vote(&id("apr-3"), false));
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(4))), ["approval_requested"]);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(4))), ["approval_requested"]);
 }
 
 #[test]
-fn all_get_the_answer_no_and_the_time_out() {
+fn denial_and_expiry_apply_to_all_joined_sessions() {
     let mut world = World::new();
-    let denied = pool(&mut world, 3);
+    let denied = request_from_pool(&mut world, 3);
     world.ok(person("user:ben"), vote(&denied, false));
     assert_eq!(statuses(&world, &denied), ["denied"; 3]);
-    world.ok(node("edge-1"), asks(4));
-    world.ok(node("edge-1"), asks(5));
-    world.later(30_000);
+    world.ok(node("edge-1"), ask_approval(4));
+    world.ok(node("edge-1"), ask_approval(5));
+    world.advance_ms(30_000);
     world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue));
     assert_eq!(statuses(&world, &id("apr-4")), ["expired"; 2]);
     for (request, n) in [("apr-1", 2), ("apr-4", 5)] {
-        let refusal = world.refused(node("edge-1"), uses(&id(request), n, n));
+        let refusal = world.refused(node("edge-1"), use_grant_as(&id(request), n, n));
         assert!(matches!(refusal, Refusal::ApprovalState { .. }), "{refusal}");
     }
 }
 
 #[test]
-fn one_that_gives_up_leaves_alone_and_the_last_ends_it() {
+fn cancel_removes_one_session_and_the_last_cancel_ends_the_request() {
     let mut world = World::new();
-    let id = pool(&mut world, 3);
-    assert_eq!(kinds(&world.ok(node("edge-1"), gives_up(&id, 1))), ["approval_left"]);
-    assert!(world.ok(node("edge-1"), gives_up(&id, 1)).is_empty());
+    let id = request_from_pool(&mut world, 3);
+    assert_eq!(kinds(&world.ok(node("edge-1"), cancel_session(&id, 1))), ["approval_left"]);
+    assert!(world.ok(node("edge-1"), cancel_session(&id, 1)).is_empty());
     assert_eq!(statuses(&world, &id), ["cancelled", "pending", "pending"]);
     world.ok(person("user:ben"), vote_for(&id, true, Some(2)));
     assert_eq!(statuses(&world, &id), ["cancelled", "granted", "granted"]);
-    let gone = world.refused(node("edge-1"), uses(&id, 1, 1));
+    let gone = world.refused(node("edge-1"), use_grant_as(&id, 1, 1));
     assert!(matches!(gone, Refusal::ApprovalState { status: "cancelled", .. }), "{gone}");
-    world.ok(node("edge-1"), uses(&id, 2, 2));
-    assert_eq!(kinds(&world.ok(node("edge-1"), gives_up(&id, 3))), ["approval_left"]);
+    world.ok(node("edge-1"), use_grant_as(&id, 2, 2));
+    assert_eq!(kinds(&world.ok(node("edge-1"), cancel_session(&id, 3))), ["approval_left"]);
     assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Used);
 
-    world.ok(node("edge-1"), asks(11));
-    world.ok(node("edge-1"), asks(12));
+    world.ok(node("edge-1"), ask_approval(11));
+    world.ok(node("edge-1"), ask_approval(12));
     let last = "apr-11".parse().expect("id");
-    world.ok(node("edge-1"), gives_up(&last, 11));
-    assert_eq!(kinds(&world.ok(node("edge-1"), gives_up(&last, 12))), ["approval_cancelled"]);
+    world.ok(node("edge-1"), cancel_session(&last, 11));
+    assert_eq!(kinds(&world.ok(node("edge-1"), cancel_session(&last, 12))), ["approval_cancelled"]);
     assert_eq!(world.state.approvals[&last].status, ApprovalStatus::Cancelled);
 }
 
 #[test]
-fn a_grant_that_some_did_not_use_in_time_can_still_be_revoked_for_those_who_did() {
+fn partly_used_grant_can_be_revoked_after_it_expires() {
     let mut world = World::new();
-    let id = pool(&mut world, 2);
+    let id = request_from_pool(&mut world, 2);
     world.ok(person("user:ben"), vote_for(&id, true, Some(2)));
-    world.ok(node("edge-1"), uses(&id, 1, 1));
-    world.later(60_000);
+    world.ok(node("edge-1"), use_grant_as(&id, 1, 1));
+    world.advance_ms(60_000);
     world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue));
     assert_eq!(statuses(&world, &id), ["used", "expired"]);
-    let late = world.refused(node("edge-1"), uses(&id, 2, 2));
+    let late = world.refused(node("edge-1"), use_grant_as(&id, 2, 2));
     assert!(matches!(late, Refusal::ApprovalState { status: "expired", .. }), "{late}");
     let revoke = Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
         id: id.clone(),
@@ -329,23 +333,23 @@ fn a_grant_that_some_did_not_use_in_time_can_still_be_revoked_for_those_who_did(
 }
 
 #[test]
-fn a_request_is_joined_by_so_many_and_only_while_there_is_time() {
+fn joining_is_limited_by_session_count_and_remaining_time() {
     let mut world = World::new();
     let max = u16::try_from(SESSIONS_JOINED_MAX).expect("a small number");
-    let id = pool(&mut world, max);
-    assert_eq!(world.state.approvals[&id].seats.joined(), SESSIONS_JOINED_MAX);
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(max + 1))), ["approval_requested"]);
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(max + 2))), ["approval_joined"]);
-    world.later(pooled(1).expires.0 * (100 - JOIN_TIME_LEFT_PERCENT_MIN) / 100);
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(max + 3))), ["approval_joined"]);
-    world.later(1);
-    assert_eq!(kinds(&world.ok(node("edge-1"), asks(max + 4))), ["approval_requested"]);
+    let id = request_from_pool(&mut world, max);
+    assert_eq!(world.state.approvals[&id].seats.joined_count(), SESSIONS_JOINED_MAX);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 1))), ["approval_requested"]);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 2))), ["approval_joined"]);
+    world.advance_ms(pool_request(1).expires.0 * (100 - JOIN_TIME_LEFT_PERCENT_MIN) / 100);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 3))), ["approval_joined"]);
+    world.advance_ms(1);
+    assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 4))), ["approval_requested"]);
 }
 
 #[test]
-fn disabling_the_principal_ends_all_of_it() {
+fn disabling_the_requester_cancels_all_joined_sessions() {
     let mut world = World::new();
-    let id = pool(&mut world, 3);
+    let id = request_from_pool(&mut world, 3);
     let disable = Command::Identity(identity::IdentityCommand::DisablePrincipal {
         id: "user:dana".parse().expect("id"),
     });

@@ -27,7 +27,7 @@ fn retire() -> Command {
     ClusterCommand::Keys(KeyCommand::Retire).into()
 }
 
-fn trusted(world: &World) -> Vec<&str> {
+fn trusted_key_ids(world: &World) -> Vec<&str> {
     world.state.token_keys.iter().map(|key| key.id.as_str()).collect()
 }
 
@@ -38,14 +38,14 @@ fn the_previous_key_is_trusted_until_the_overlap_ends() {
     for command in [stage("abandoned"), stage("t2"), activate("t2")] {
         world.ok(person(ADMIN), command);
     }
-    assert_eq!(trusted(&world), ["t1", "t2"]);
+    assert_eq!(trusted_key_ids(&world), ["t1", "t2"]);
     for early in [ActorName::System, person("user:ben")] {
         assert!(matches!(world.refused(early, retire()), Refusal::Forbidden { .. }));
     }
     world.ok(person(ADMIN), stage("t3"));
-    world.later(OVERLAP_MIN.0);
+    world.advance_ms(OVERLAP_MIN.0);
     world.ok(ActorName::System, retire());
-    assert_eq!(trusted(&world), ["t2", "t3"]);
+    assert_eq!(trusted_key_ids(&world), ["t2", "t3"]);
     assert!(world.ok(person(ADMIN), retire()).is_empty());
 }
 
@@ -63,7 +63,7 @@ fn keys_that_a_removed_node_may_hold_are_never_activated() {
     for command in [stage("t3"), activate("t3"), retire()] {
         world.ok(person(ADMIN), command);
     }
-    assert_eq!(trusted(&world), ["t3"]);
+    assert_eq!(trusted_key_ids(&world), ["t3"]);
     assert!(world.state.log.keys.exposed_to.is_empty());
     let join = ClusterCommand::JoinNode { hash, address: "thief:1".into(), above: 2 };
     assert!(matches!(world.refused(ActorName::System, join.into()), Refusal::JoinToken(_)));
@@ -81,11 +81,14 @@ fn an_early_end_or_a_restore_ends_the_overlap_and_voids_join_tokens() {
         let mut world = World::new();
         world.ok(person(ADMIN), stage("t2"));
         world.ok(person(ADMIN), activate("t2"));
-        world.later(after_ms);
+        world.advance_ms(after_ms);
         let join_token = world.join_token(NodeKind::Lake, None, EventHash([8; 32]), None);
         world.ok(person(ADMIN), join_token);
         world.ok(actor, end);
-        assert_eq!((trusted(&world), world.state.join_tokens.is_empty()), (vec!["t2"], voids));
+        assert_eq!(
+            (trusted_key_ids(&world), world.state.join_tokens.is_empty()),
+            (vec!["t2"], voids)
+        );
     }
 }
 

@@ -2,9 +2,9 @@
 
 use writ_control_core::{Command, EventHash, NodeKind, Refusal, identity};
 
-use crate::alone::trusts;
+use crate::alone::trust_ca;
 use crate::invitations::{id, issue_token, set_groups};
-use crate::passwords::set;
+use crate::passwords::set_password;
 use crate::world::*;
 
 const TOKEN: EventHash = EventHash([9; 32]);
@@ -16,76 +16,77 @@ const WAYS: [fn() -> Command; 2] = [
 ];
 
 /// Returns a world after running `gives` and then the command `way`, if any.
-fn after(gives: impl Fn(&mut World), way: Option<&fn() -> Command>) -> World {
+fn world_after(gives: impl Fn(&mut World), way: Option<&fn() -> Command>) -> World {
     let mut world = World::with_two_administrators();
     gives(&mut world);
     if let Some(way) = way
         && world.try_run(person(BOB), way()).is_err()
     {
-        world.approved(person(BOB), ADA, way());
+        world.run_approved(person(BOB), ADA, way());
     }
     world
 }
 
 #[test]
-fn a_join_token_ends_with_who_gave_it() {
+fn join_token_is_void_once_its_issuer_is_no_longer_an_administrator() {
     let prod = || Some("prod".parse().expect("id"));
     let gives = |world: &mut World| {
         let token = world.join_token(NodeKind::Edge, prod(), TOKEN, None);
-        world.approved(person("user:ada"), BOB, token);
+        world.run_approved(person("user:ada"), BOB, token);
     };
     let enroll = || enroll_command("edge-2", NodeKind::Edge, prod(), TOKEN);
-    after(gives, None).ok(node("edge-2"), enroll());
+    world_after(gives, None).ok(node("edge-2"), enroll());
     for way in &WAYS {
-        let refused = after(gives, Some(way)).refused(node("edge-2"), enroll());
+        let refused = world_after(gives, Some(way)).refused(node("edge-2"), enroll());
         assert!(matches!(refused, Refusal::JoinToken(_)), "{refused}");
     }
 }
 
 #[test]
-fn an_invitation_ends_with_who_gave_it() {
+fn invitation_is_void_once_its_issuer_is_no_longer_an_administrator() {
     let gives = |world: &mut World| {
-        drop(world.approved(person(ADA), BOB, world.invitation("user:dana", 1)))
+        drop(world.run_approved(person(ADA), BOB, world.invitation("user:dana", 1)))
     };
-    after(gives, None).redeem("user:dana", 1).expect("control");
+    world_after(gives, None).redeem("user:dana", 1).expect("control");
     for way in &WAYS {
-        let refused = after(gives, Some(way)).redeem("user:dana", 1);
+        let refused = world_after(gives, Some(way)).redeem("user:dana", 1);
         assert!(matches!(refused, Err(Refusal::Invitation(_))), "{refused:?}");
     }
 }
 
 #[test]
-fn a_change_is_not_made_for_an_author_who_has_left() {
-    let change = trusts("ada's own");
+fn change_cannot_be_approved_once_its_author_is_no_longer_an_administrator() {
+    let change = trust_ca("ada's own");
     let request = World::with_two_administrators().propose(&person(ADA), &change);
     let gives = |world: &mut World| drop(world.propose(&person(ADA), &change));
-    after(gives, None).ok(person(BOB), approve(&request, &change));
+    world_after(gives, None).ok(person(BOB), approve(&request, &change));
     for way in &WAYS {
-        let refused = after(gives, Some(way)).refused(person(BOB), approve(&request, &change));
+        let refused =
+            world_after(gives, Some(way)).refused(person(BOB), approve(&request, &change));
         assert!(refused.to_string().contains(ADA), "{refused}");
     }
 }
 
 #[test]
-fn a_services_token_ends_when_its_issuer_leaves() {
+fn service_token_is_revoked_once_its_issuer_is_no_longer_an_administrator() {
     let gives = |world: &mut World| {
-        drop(world.approved(
+        drop(world.run_approved(
             person(ADA),
             BOB,
             issue_token("service:batch", world.now.plus(writ_model::DurationMs(1))),
         ))
     };
-    assert_eq!(after(gives, None).state.credentials.tokens.given.len(), 1);
+    assert_eq!(world_after(gives, None).state.credentials.tokens.given.len(), 1);
     for way in &WAYS {
-        assert!(after(gives, Some(way)).state.credentials.tokens.given.is_empty());
+        assert!(world_after(gives, Some(way)).state.credentials.tokens.given.is_empty());
     }
 }
 
 #[test]
-fn the_passwords_that_somebody_may_know_are_listed() {
+fn service_passwords_that_a_user_set_are_listed_for_rotation() {
     let mut world = World::with_two_administrators();
-    world.approved(person(BOB), "user:ada", set("service:batch", 1, b"a"));
-    world.approved(person("user:ada"), BOB, set("service:batch", 1, b"b"));
+    world.run_approved(person(BOB), "user:ada", set_password("service:batch", 1, b"a"));
+    world.run_approved(person("user:ada"), BOB, set_password("service:batch", 1, b"b"));
     let listed = |who| world.state.credentials_to_replace(&id(who), world.now);
     assert!(matches!(&listed(ADA)[..], [only] if only.contains("password 2 of service:batch")));
     assert!(listed("user:dana").is_empty());

@@ -37,7 +37,7 @@ fn replay_gives_the_same_state_byte_for_byte() {
 }
 
 #[test]
-fn a_command_makes_one_epoch() {
+fn events_of_one_command_share_one_epoch() {
     let world = World::new();
     let mut last = 0;
     for envelope in &world.log {
@@ -49,7 +49,7 @@ fn a_command_makes_one_epoch() {
 }
 
 #[test]
-fn the_format_of_the_log_is_fixed() {
+fn event_json_format_is_stable() {
     let world = full_log();
     let first = serde_json::to_string(&world.log[0]).expect("json");
     expect![[r#"{"seq":1,"at":1000000,"actor":{"by":"system"},"epoch":1,"event":{"type":"cluster_bootstrapped","cluster":"c1"},"previous_hash":"0000000000000000000000000000000000000000000000000000000000000000","hash":"eba1439475ba48047d9d6759bf113395d3bfdc57d974eaeb1a0595862dc16d5b"}"#]].assert_eq(&first);

@@ -19,7 +19,7 @@ fn kill(reason: &str) -> Command {
 }
 
 #[test]
-fn administrators_and_the_owners_group_end_sessions() {
+fn only_administrators_and_database_owners_can_kill_sessions() {
     let mut world = World::new();
     let epoch = world.state.epoch;
     let events = world.ok(person("user:admin"), kill("runs for hours"));
@@ -45,7 +45,7 @@ fn administrators_and_the_owners_group_end_sessions() {
 }
 
 #[test]
-fn ending_a_session_takes_a_reason() {
+fn killing_a_session_requires_a_reason() {
     let mut world = World::new();
     for reason in ["", " \n"] {
         assert!(matches!(world.refused(person("user:admin"), kill(reason)), Refusal::Invalid(_)));
@@ -82,11 +82,11 @@ fn an_edge_is_drained_until_it_is_resumed() {
         (said.reason.as_str(), said.deadline),
         ("new kernel", world.now.plus(DurationMs(1_000)))
     );
-    world.later(500);
+    world.advance_ms(500);
     world.ok(person("user:admin"), drain("edge-1", 1_000));
     let again = world.state.nodes[&edge].drain.clone().expect("drained");
     assert_eq!(again.deadline, said.deadline.plus(DurationMs(500)), "another deadline");
-    world.replace("edge-1", EventHash([9; 32]));
+    world.replace_edge("edge-1", EventHash([9; 32]));
     assert_eq!(world.state.nodes[&edge].drain, Some(again), "a lost disk changes nothing");
     world.ok(person("user:admin"), resume());
     assert_eq!(world.state.nodes[&edge].drain, None);
@@ -94,7 +94,7 @@ fn an_edge_is_drained_until_it_is_resumed() {
 }
 
 #[test]
-fn only_edges_are_drained_and_not_for_ever() {
+fn drain_requires_an_enrolled_edge_and_a_bounded_deadline() {
     let mut world = World::new();
     let lake = EventHash([8; 32]);
     world.enroll("lake-1", NodeKind::Lake, None, lake).expect("enrolled");

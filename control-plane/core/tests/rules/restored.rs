@@ -12,25 +12,25 @@ use crate::world::*;
 const TOKEN: EventHash = EventHash([9; 32]);
 
 /// Returns a world with an outstanding grant, request, invitation and join token.
-fn giving() -> World {
+fn world_with_grants() -> World {
     let mut world = World::with_two_administrators();
     let granted = world.request("apr-1", request("user:dana", &[]));
     world.ok(person("user:ben"), vote(&granted, true));
     let mut other = request("user:dana", &[]);
     other.idempotency_key = "st-2".into();
     world.request("apr-2", other);
-    world.approved(person(ADA), BOB, world.invitation("user:dana", 1));
+    world.run_approved(person(ADA), BOB, world.invitation("user:dana", 1));
     let prod = Some("prod".parse().expect("id"));
     let token = world.join_token(NodeKind::Edge, prod, TOKEN, None);
-    world.approved(person("user:ada"), BOB, token);
+    world.run_approved(person("user:ada"), BOB, token);
     world
 }
 
-fn pass(epoch: Epoch, event: Option<u64>, known: Option<EdgeConfig>) -> Command {
-    pass_signed_at(Timestamp(i64::MAX), epoch, event, known)
+fn pass_epoch(epoch: Epoch, event: Option<u64>, known: Option<EdgeConfig>) -> Command {
+    pass_epoch_signed_at(Timestamp(i64::MAX), epoch, event, known)
 }
 
-fn pass_signed_at(
+fn pass_epoch_signed_at(
     signed_at: Timestamp,
     epoch: Epoch,
     event: Option<u64>,
@@ -53,17 +53,17 @@ fn edge_config(world: &World) -> EdgeConfig {
 }
 
 #[test]
-fn what_was_given_before_the_copy_opens_nothing() {
+fn restore_voids_earlier_approvals_invitations_and_join_tokens() {
     let prod = || Some("prod".parse().expect("id"));
     let enroll = || enroll_command("edge-2", NodeKind::Edge, prod(), TOKEN);
     let apr = "apr-1".parse().expect("id");
-    let mut control = giving();
+    let mut control = world_with_grants();
     control.ok(node("edge-1"), use_grant(&apr));
     control.redeem("user:dana", 1).expect("control");
     control.ok(node("edge-2"), enroll());
 
     let copied = Command::Fleet(fleet::FleetCommand::GoOnFromCopy);
-    let held = giving().state.epoch;
+    let held = world_with_grants().state.epoch;
     let held = HeldConfigVersion { epoch: Epoch(held.0 + 1), event: None, signed_at: Timestamp(0) };
     let ahead = |is_declared| {
         fleet::FleetCommand::NoteNodeAhead {
@@ -73,14 +73,17 @@ fn what_was_given_before_the_copy_opens_nothing() {
         }
         .into()
     };
-    assert!(matches!(giving().refused(node("edge-1"), ahead(true)), Refusal::Forbidden { .. }));
     assert!(matches!(
-        giving().refused(person("user:ada"), copied.clone()),
+        world_with_grants().refused(node("edge-1"), ahead(true)),
+        Refusal::Forbidden { .. }
+    ));
+    assert!(matches!(
+        world_with_grants().refused(person("user:ada"), copied.clone()),
         Refusal::Forbidden { .. }
     ));
     let system = writ_control_core::ActorName::System;
     for command in [copied, ahead(true), ahead(false)] {
-        let mut world = giving();
+        let mut world = world_with_grants();
         world.ok(system.clone(), command);
         let statuses: Vec<_> = world.state.approvals.values().map(|it| it.status).collect();
         assert_eq!(
@@ -96,41 +99,44 @@ fn what_was_given_before_the_copy_opens_nothing() {
         assert!(matches!(world.redeem("user:dana", 1), Err(Refusal::Invitation(_))));
         assert!(matches!(world.refused(node("edge-2"), enroll()), Refusal::JoinToken(_)));
         // What is given from now on is good, whoever else comes back.
-        world.approved(person(ADA), BOB, world.invitation("user:dana", 2));
-        let further = pass(Epoch(world.state.epoch.0 + 7), Some(900), None);
+        world.run_approved(person(ADA), BOB, world.invitation("user:dana", 2));
+        let further = pass_epoch(Epoch(world.state.epoch.0 + 7), Some(900), None);
         world.ok(node("edge-1"), further);
         world.redeem("user:dana", 2).expect("given after the copy");
     }
 }
 
 #[test]
-fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
-    let mut world = restored();
+fn config_of_a_node_with_lost_events_is_adopted_despite_an_older_epoch() {
+    let mut world = restored_world();
     let known = EdgeConfig { policies: Vec::new(), ..edge_config(&world) };
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));
     }
     let (old, now) = (known.epoch, world.state.epoch);
     assert!(old < now);
-    assert!(world.ok(node("edge-1"), pass(old, None, Some(known.clone()))).is_empty(), "control");
-    let passed = world.ok(node("edge-1"), pass(old, Some(20), Some(known.clone())));
+    assert!(
+        world.ok(node("edge-1"), pass_epoch(old, None, Some(known.clone()))).is_empty(),
+        "control"
+    );
+    let passed = world.ok(node("edge-1"), pass_epoch(old, Some(20), Some(known.clone())));
     assert_eq!(kinds(&passed), ["epoch_passed", "policies_applied"]);
     assert!(world.state.epoch > now, "E5: nodes take it as news");
     // Others that know as much change nothing that was done since.
     world.ok(person("user:admin"), policies("since"));
     for event in [20, 19] {
-        let again = pass(old, Some(event), Some(known.clone()));
+        let again = pass_epoch(old, Some(event), Some(known.clone()));
         assert!(world.ok(node("edge-1"), again).is_empty());
     }
-    world.ok(node("edge-1"), pass(old, Some(21), Some(known.clone())));
+    world.ok(node("edge-1"), pass_epoch(old, Some(21), Some(known.clone())));
     // A node that was offline for days does not bring back its outdated configuration.
-    world.later(25 * 3_600_000);
-    assert!(world.ok(node("edge-1"), pass(old, Some(99), Some(known))).is_empty());
+    world.advance_ms(25 * 3_600_000);
+    assert!(world.ok(node("edge-1"), pass_epoch(old, Some(99), Some(known))).is_empty());
 }
 
 #[test]
-fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
-    let mut copy = restored();
+fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
+    let mut copy = restored_world();
     copy.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
     let column = |name: &str, tag: Option<&str>, source| ColumnClassification {
         column: ColumnRef {
@@ -172,7 +178,7 @@ fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
         known.into_iter().map(tag).collect::<Vec<_>>()
     };
     assert_eq!(tags(&copy), ["", "", ""], "control: not in the copy");
-    copy.ok(node("edge-1"), pass(known.epoch, Some(later.state.last.0), Some(known.clone())));
+    copy.ok(node("edge-1"), pass_epoch(known.epoch, Some(later.state.last.0), Some(known.clone())));
     assert_eq!(tags(&copy), ["pii.email", "pii.custom", ""]);
     assert!(!copy.state.nodes.contains_key(&"edge-2".parse().expect("id")));
     assert!(copy.state.nodes.contains_key(&"edge-1".parse().expect("id")));
@@ -180,10 +186,10 @@ fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
 
 #[test]
 fn a_node_cannot_undo_a_policy_change_that_followed_the_restore() {
-    let mut world = restored();
+    let mut world = restored_world();
     let known = EdgeConfig { policies: policy_files("loose"), ..edge_config(&world) };
-    let report = pass_signed_at(world.now, Epoch(known.epoch.0 + 9), Some(90), Some(known));
-    world.later(60_000);
+    let report = pass_epoch_signed_at(world.now, Epoch(known.epoch.0 + 9), Some(90), Some(known));
+    world.advance_ms(60_000);
     let mut control = world.clone();
     control.ok(node("edge-1"), report.clone());
     assert_eq!(*control.state.policies, policy_files("loose"), "control: the newest are recovered");
@@ -194,9 +200,9 @@ fn a_node_cannot_undo_a_policy_change_that_followed_the_restore() {
 
 #[test]
 fn the_newest_policies_are_recovered_whichever_node_reports_first() {
-    let copy = restored();
+    let copy = restored_world();
     let report =
-        |later: u64, known| pass(Epoch(copy.state.epoch.0 + later), Some(90 + later), known);
+        |later: u64, known| pass_epoch(Epoch(copy.state.epoch.0 + later), Some(90 + later), known);
     let edge = |text| Some(EdgeConfig { policies: policy_files(text), ..edge_config(&copy) });
     // An outdated edge, a lake, and an edge that withholds its configuration.
     for first in
@@ -210,7 +216,7 @@ fn the_newest_policies_are_recovered_whichever_node_reports_first() {
     }
 }
 
-fn restored() -> World {
+fn restored_world() -> World {
     let mut world = World::new();
     world.ok(writ_control_core::ActorName::System, fleet::FleetCommand::GoOnFromCopy.into());
     world
@@ -218,11 +224,12 @@ fn restored() -> World {
 
 #[test]
 fn a_configuration_is_adopted_only_for_a_day_after_a_declared_restore() {
-    let mut late = restored();
-    late.later(25 * 3_600_000);
-    for (mut world, is_adopted) in [(World::new(), false), (restored(), true), (late, false)] {
+    let mut late = restored_world();
+    late.advance_ms(25 * 3_600_000);
+    for (mut world, is_adopted) in [(World::new(), false), (restored_world(), true), (late, false)]
+    {
         let known = EdgeConfig { policies: policy_files("forged"), ..edge_config(&world) };
-        let events = world.ok(node("edge-1"), pass(Epoch(9_000), Some(9_000), Some(known)));
+        let events = world.ok(node("edge-1"), pass_epoch(Epoch(9_000), Some(9_000), Some(known)));
         assert_eq!(
             (*world.state.policies == policy_files("forged"), !events.is_empty()),
             (is_adopted, is_adopted)
@@ -243,6 +250,6 @@ fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
             ActorName::System,
             ReportLogDiverged { source: name(), reason: "other events".into() }.into(),
         );
-        assert_eq!(restore::is_undeclared(&world.state), !is_declared);
+        assert_eq!(restore::awaits_declaration(&world.state), !is_declared);
     }
 }

@@ -25,7 +25,7 @@ fn review(accounts: impl IntoIterator<Item = ReviewedAccount>) -> Command {
 }
 
 #[test]
-fn what_was_shown_is_signed_and_who_does_not_stay_is_disabled() {
+fn access_review_is_logged_and_disables_rejected_accounts() {
     let mut world = World::new();
     let asked = world.request("apr-1", request("agent:copilot", &["user:dana"]));
     assert_eq!(world.state.log.level, 0, "control: nothing new yet");
@@ -46,7 +46,7 @@ fn what_was_shown_is_signed_and_who_does_not_stay_is_disabled() {
 }
 
 #[test]
-fn nobody_signs_for_themselves_or_without_the_right() {
+fn access_review_requires_a_human_administrator_and_forbids_self_review() {
     let mut world = World::new();
     let admins = |who: &str| {
         let groups = groups(&["admins"]);
@@ -71,7 +71,7 @@ fn nobody_signs_for_themselves_or_without_the_right() {
 }
 
 #[test]
-fn a_list_that_is_old_or_no_list_is_refused() {
+fn stale_empty_duplicate_or_oversized_review_is_refused() {
     let mut world = World::new();
     let admin = || person("user:admin");
     let (shown, gone) = (account(&world, "user:ben", true), account(&world, "user:carol", true));
@@ -92,7 +92,7 @@ fn a_list_that_is_old_or_no_list_is_refused() {
 }
 
 #[test]
-fn a_refused_command_is_an_event_that_changes_nothing() {
+fn refused_command_is_logged_without_changing_the_configuration() {
     let mut world = World::new();
     let before = world.state.clone();
     let note = identity::IdentityCommand::NoteRefused {

@@ -8,7 +8,7 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs};
 use crate::world::*;
 
 /// Approves and starts statement `n` at `edge`.
-fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> ApprovalId {
+fn start_statement(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> ApprovalId {
     let id: ApprovalId = format!("apr-{n}").parse().expect("id");
     let mut asked = request("user:dana", &[]);
     asked.idempotency_key = format!("st-{n}");
@@ -31,7 +31,7 @@ fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> Approva
     id
 }
 
-fn ends(id: &ApprovalId, n: usize) -> Command {
+fn finish_statement(id: &ApprovalId, n: usize) -> Command {
     Command::Approvals(approvals::ApprovalCommand::FinishApproval {
         id: Some(id.clone()),
         key: format!("st-{n}"),
@@ -47,11 +47,14 @@ fn revoke(id: &ApprovalId) -> Command {
 
 /// Runs enough statements to evict all earlier ended approvals from the state. If `revoked` is
 /// true, each is also revoked.
-fn many_others(world: &mut World, first: usize, revoked: bool) {
+fn evict_ended_approvals(world: &mut World, first: usize, revoked: bool) {
     for n in first..=first + ENDED_APPROVALS_KEPT_MAX + 1 {
-        world.later(1);
-        let id = begins(world, "edge-1", n, true);
-        assert_eq!(kinds(&world.ok(node("edge-1"), ends(&id, n))), ["approval_finished"]);
+        world.advance_ms(1);
+        let id = start_statement(world, "edge-1", n, true);
+        assert_eq!(
+            kinds(&world.ok(node("edge-1"), finish_statement(&id, n))),
+            ["approval_finished"]
+        );
         if revoked {
             world.ok(person("user:ben"), revoke(&id));
         }
@@ -59,20 +62,20 @@ fn many_others(world: &mut World, first: usize, revoked: bool) {
 }
 
 #[test]
-fn what_runs_can_be_revoked_however_many_ran_since() {
+fn running_approval_is_never_evicted_and_stays_revocable() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-    let runs = begins(&mut world, "edge-1", 0, true);
-    let revoked = begins(&mut world, "edge-1", 1, true);
+    let runs = start_statement(&mut world, "edge-1", 0, true);
+    let revoked = start_statement(&mut world, "edge-1", 1, true);
     world.ok(person("user:ben"), revoke(&revoked));
-    let finished = begins(&mut world, "edge-1", 2, true);
-    world.ok(node("edge-1"), ends(&finished, 2));
-    let silent = begins(&mut world, "edge-1", 3, false);
-    let at_another = begins(&mut world, "edge-2", 4, true);
-    many_others(&mut world, 10, false);
+    let finished = start_statement(&mut world, "edge-1", 2, true);
+    world.ok(node("edge-1"), finish_statement(&finished, 2));
+    let silent = start_statement(&mut world, "edge-1", 3, false);
+    let at_another = start_statement(&mut world, "edge-2", 4, true);
+    evict_ended_approvals(&mut world, 10, false);
     assert!(!world.state.approvals.contains_key(&finished), "control: it is over");
     assert!(!world.state.approvals.contains_key(&silent), "its edge never says that it is over");
-    many_others(&mut world, 2_000, true);
+    evict_ended_approvals(&mut world, 2_000, true);
     assert!(world.state.approvals.contains_key(&revoked), "its edge may not have heard of it yet");
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke(&runs))), ["approval_revoked"]);
     // A process that begins anew runs nothing yet.
@@ -85,19 +88,19 @@ fn what_runs_can_be_revoked_however_many_ran_since() {
     let over = world.ok(node("edge-1"), began());
     assert_eq!(kinds(&over), ["approval_finished", "approval_finished"]);
     assert!(world.ok(node("edge-1"), began()).is_empty());
-    let running = |world: &World, id| world.state.approvals[id].running().count();
+    let running = |world: &World, id| world.state.approvals[id].running_sessions().count();
     assert_eq!((running(&world, &runs), running(&world, &at_another)), (0, 1));
-    many_others(&mut world, 4_000, true);
+    evict_ended_approvals(&mut world, 4_000, true);
     assert!(!world.state.approvals.contains_key(&runs));
     assert!(world.state.approvals.contains_key(&at_another));
 }
 
 #[test]
-fn nothing_runs_at_an_edge_that_is_gone() {
+fn running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
     for is_removed in [true, false] {
         let mut world = World::new();
         world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-        let runs = begins(&mut world, "edge-2", 0, true);
+        let runs = start_statement(&mut world, "edge-2", 0, true);
         match is_removed {
             true => {
                 let name = "edge-2".parse().expect("id");
@@ -108,7 +111,7 @@ fn nothing_runs_at_an_edge_that_is_gone() {
             }
             // It never came for another certificate.
             false => {
-                world.later(CERTIFICATE_ENDS.since(world.now).0);
+                world.advance_ms(CERTIFICATE_ENDS.since(world.now).0);
                 let certificate_expires_at = CERTIFICATE_ENDS.plus(DurationMs(86_400_000));
                 let renew = Command::Fleet(fleet::FleetCommand::RenewNode {
                     certificate_expires_at,
@@ -117,18 +120,21 @@ fn nothing_runs_at_an_edge_that_is_gone() {
                 world.ok(node("edge-1"), renew);
             }
         }
-        many_others(&mut world, 10, false);
+        evict_ended_approvals(&mut world, 10, false);
         assert!(!world.state.approvals.contains_key(&runs), "removed: {is_removed}");
     }
 }
 
 #[test]
-fn only_its_own_edge_says_that_it_is_over() {
+fn only_the_executing_edge_can_report_a_statement_as_finished() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-    let id = begins(&mut world, "edge-1", 0, true);
+    let id = start_statement(&mut world, "edge-1", 0, true);
     for actor in [node("edge-2"), person("user:admin")] {
-        assert!(matches!(world.refused(actor, ends(&id, 0)), Refusal::Forbidden { .. }));
+        assert!(matches!(
+            world.refused(actor, finish_statement(&id, 0)),
+            Refusal::Forbidden { .. }
+        ));
     }
     let all = Command::Approvals(approvals::ApprovalCommand::FinishApproval {
         id: None,
@@ -136,5 +142,5 @@ fn only_its_own_edge_says_that_it_is_over() {
     });
     assert!(world.ok(node("edge-2"), all.clone()).is_empty());
     assert!(matches!(world.refused(person("user:admin"), all), Refusal::Forbidden { .. }));
-    assert_eq!(world.state.approvals[&id].running().count(), 1);
+    assert_eq!(world.state.approvals[&id].running_sessions().count(), 1);
 }

@@ -39,12 +39,12 @@ fn logs_of_earlier_versions_replay() {
 
 /// A node may start from a state that another version saved.
 #[test]
-fn the_same_logs_give_the_same_states() {
+fn replayed_fixture_logs_match_the_pinned_state_digests() {
     let digest = |log: &str| {
         let state = replay(log.lines()).expect("replayed");
         let text = serde_json::to_vec(&state).expect("json");
         assert_eq!(serde_json::from_slice::<ControlState>(&text).expect("a state"), state);
-        format!("{:?}", EventHash::of(&text))
+        format!("{:?}", EventHash::digest(&text))
     };
     let digests = [NOVEMBER, DECEMBER, BEFORE_LEVELS].map(digest);
     let kept = (STATE_FORMAT, digests);
@@ -64,10 +64,10 @@ fn the_same_logs_give_the_same_states() {
 
 /// The lake and log followers receive the stored bytes, so that their hash chain stays valid too.
 #[test]
-fn an_event_is_told_as_it_was_stored() {
+fn parsed_event_serializes_to_its_original_bytes() {
     for line in NOVEMBER.lines().chain(DECEMBER.lines()) {
         let envelope = EventEnvelope::read(line).expect("an event");
-        assert_eq!(envelope.stored(), line);
+        assert_eq!(envelope.stored_json(), line);
         assert_eq!(serde_json::to_string(&envelope).expect("json"), line);
         let payload = format!(r#","event":{},"previous_hash":"#, envelope.payload_json());
         assert!(line.contains(&payload), "{payload}");
@@ -80,7 +80,7 @@ fn an_event_is_told_as_it_was_stored() {
 
 /// The lake's records suffice to rebuild the log byte for byte.
 #[test]
-fn a_recorded_event_gives_what_was_stored() {
+fn stored_event_can_be_rebuilt_from_its_lake_record() {
     for log in [NOVEMBER, DECEMBER, BEFORE_LEVELS] {
         let (mut epoch, mut previous) = (Epoch(0), EventHash::default());
         for line in log.lines() {
@@ -94,8 +94,8 @@ fn a_recorded_event_gives_what_was_stored() {
                 hash: envelope.hash(),
             };
             let other = RecordedEvent { actor: "user:eve", ..recorded };
-            assert_eq!(other.stored(epoch, previous), None, "another event");
-            let stored = recorded.stored(epoch, previous);
+            assert_eq!(other.rebuild_stored_json(epoch, previous), None, "another event");
+            let stored = recorded.rebuild_stored_json(epoch, previous);
             assert_eq!(stored, Some((line.to_owned(), envelope.epoch)));
             (epoch, previous) = (envelope.epoch, envelope.hash());
         }
@@ -103,39 +103,40 @@ fn a_recorded_event_gives_what_was_stored() {
 }
 
 /// Returns the names of all event kinds, taken from serde's error for an unknown variant.
-fn kinds() -> BTreeSet<String> {
+fn all_event_kinds() -> BTreeSet<String> {
     let error = serde_json::from_str::<Event>(r#"{"type":"?"}"#).expect_err("no such kind");
     error.to_string().split('`').skip(3).step_by(2).map(str::to_owned).collect()
 }
 
 #[test]
-fn each_kind_of_event_has_a_line_that_stays_readable() {
+fn every_event_kind_has_a_fixture_that_still_parses() {
     let later = LATER.lines().filter(|line| !line.starts_with('#'));
     let later = later.map(|line| serde_json::from_str::<Event>(line).expect(line).kind());
     let logged = NOVEMBER.lines().chain(DECEMBER.lines());
     let logged = logged.map(|line| EventEnvelope::read(line).expect(line).event.kind());
     let found: BTreeSet<String> = logged.chain(later).collect();
     assert!(found.len() >= 34, "{found:?}");
-    assert_eq!(found, kinds(), "a new kind needs a line in tests/data/events.jsonl");
+    assert_eq!(found, all_event_kinds(), "a new kind needs a line in tests/data/events.jsonl");
 }
 
 /// Returns `line` with `from` replaced by `to` and its hash recomputed.
-fn rewritten(line: &str, from: &str, to: &str) -> String {
+fn replace_and_rehash(line: &str, from: &str, to: &str) -> String {
     let (body, links) = line.split_once(r#","previous_hash":""#).expect("its links");
     let body = body.replacen(from, to, 1);
     let previous = &links[..64];
     let mut bytes = hex::decode(previous).expect("a hash");
     bytes.extend(format!("{body}}}").into_bytes());
-    let hash = hex::encode(EventHash::of(&bytes).0);
+    let hash = hex::encode(EventHash::digest(&bytes).0);
     format!(r#"{body},"previous_hash":"{previous}","hash":"{hash}"}}"#)
 }
 
 #[test]
-fn what_a_newer_version_wrote_is_told_from_damage() {
+fn event_from_a_newer_version_is_distinguished_from_corruption() {
     let line = DECEMBER.lines().nth(1).expect("a group");
-    assert_eq!(rewritten(line, "", ""), line, "control");
+    assert_eq!(replace_and_rehash(line, "", ""), line, "control");
     for (from, to) in [("group_added", "group_painted"), (r#""name":"#, r#""colour":3,"name":"#)] {
-        let newer = EventEnvelope::read(&rewritten(line, from, to)).expect_err("not known here");
+        let newer =
+            EventEnvelope::read(&replace_and_rehash(line, from, to)).expect_err("not known here");
         assert!(matches!(newer, EventReadError::Newer(_)), "{newer}");
         let damaged = EventEnvelope::read(&line.replacen(from, to, 1)).expect_err("not written so");
         assert!(matches!(damaged, EventReadError::Damaged(_)), "{damaged}");
@@ -144,7 +145,7 @@ fn what_a_newer_version_wrote_is_told_from_damage() {
 
 proptest! {
     #[test]
-    fn any_altered_byte_is_found(at in 0_usize..DECEMBER.len(), to in b' '..b'~') {
+    fn replay_detects_any_altered_byte(at in 0_usize..DECEMBER.len(), to in b' '..b'~') {
         let mut bytes = DECEMBER.as_bytes().to_vec();
         prop_assume!(bytes[at] != to && bytes[at] != b'\n');
         bytes[at] = to;
@@ -153,7 +154,7 @@ proptest! {
     }
 
     #[test]
-    fn events_that_are_missing_twice_or_in_another_order_are_found(index in 0_usize..45, what in 0..3) {
+    fn replay_detects_missing_duplicated_and_reordered_events(index in 0_usize..45, what in 0..3) {
         let mut log: Vec<&str> = DECEMBER.lines().collect();
         match what {
             0 => { log.remove(index); }

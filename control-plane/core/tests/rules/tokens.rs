@@ -16,7 +16,7 @@ fn issue(world: &World, token: &str, to: &str) -> Command {
     Command::Identity(identity::IdentityCommand::IssueToken { token })
 }
 
-fn give(world: &mut World, by: &str, token: &str, to: &str) {
+fn issue_as(world: &mut World, by: &str, token: &str, to: &str) {
     let command = issue(world, token, to);
     world.ok(person(by), command);
 }
@@ -25,15 +25,15 @@ fn revoke(token: &str) -> Command {
     Command::Identity(identity::IdentityCommand::RevokeToken { id: token.to_owned() })
 }
 
-fn out(world: &World) -> Vec<&str> {
+fn outstanding_tokens(world: &World) -> Vec<&str> {
     world.state.credentials.tokens.given.keys().map(String::as_str).collect()
 }
 
 #[test]
-fn a_token_ends_by_who_gave_it_or_an_administrator() {
+fn token_can_be_revoked_by_its_issuer_or_an_administrator() {
     let mut world = World::new();
     for token in ["tok-1", "tok-2", "tok-3"] {
-        give(&mut world, "user:dana", token, "agent:copilot");
+        issue_as(&mut world, "user:dana", token, "agent:copilot");
     }
     assert!(matches!(
         world.refused(person("user:ben"), revoke("tok-1")),
@@ -52,37 +52,37 @@ fn a_token_ends_by_who_gave_it_or_an_administrator() {
         world.refused(person("user:admin"), revoke("tok-9")),
         Refusal::NotFound { .. }
     ));
-    assert_eq!(out(&world), ["tok-3"]);
+    assert_eq!(outstanding_tokens(&world), ["tok-3"]);
     // What has expired needs no mention.
-    world.later(60_000);
-    give(&mut world, "user:dana", "tok-4", "agent:copilot");
+    world.advance_ms(60_000);
+    issue_as(&mut world, "user:dana", "tok-4", "agent:copilot");
     world.ok(person("user:dana"), revoke("tok-4"));
-    assert!(out(&world).is_empty());
+    assert!(outstanding_tokens(&world).is_empty());
     let revoked = world.state.credentials.tokens.revoked.keys().map(String::as_str);
     assert_eq!(revoked.collect::<Vec<_>>(), ["tok-4"]);
 }
 
 #[test]
-fn all_tokens_of_somebody_end_at_once() {
+fn revoking_all_tokens_of_a_principal_includes_its_agents_tokens() {
     let mut world = World::new();
-    give(&mut world, "user:dana", "tok-1", "agent:copilot");
-    give(&mut world, "user:admin", "tok-2", "service:batch");
+    issue_as(&mut world, "user:dana", "tok-1", "agent:copilot");
+    issue_as(&mut world, "user:admin", "tok-2", "service:batch");
     let end = |who: &str| Command::Identity(identity::IdentityCommand::EndTokens { id: id(who) });
     assert!(matches!(
         world.refused(person("user:ben"), end("user:dana")),
         Refusal::Forbidden { .. }
     ));
     assert_eq!(kinds(&world.ok(person("user:dana"), end("user:dana"))), ["tokens_ended"]);
-    assert_eq!(out(&world), ["tok-2"], "those of who acts for her too");
+    assert_eq!(outstanding_tokens(&world), ["tok-2"], "those of who acts for her too");
     world.ok(person("user:admin"), end("service:batch"));
-    assert!(out(&world).is_empty());
+    assert!(outstanding_tokens(&world).is_empty());
 }
 
 /// A lost machine also holds the login key, which could be used to log in again.
 #[test]
-fn an_administrator_ends_what_a_lost_machine_has() {
+fn revoke_all_by_an_administrator_also_removes_login_keys() {
     let mut world = World::with_two_administrators();
-    world.approved(person(ADA), BOB, world.invitation("user:dana", 1));
+    world.run_approved(person(ADA), BOB, world.invitation("user:dana", 1));
     world.redeem("user:dana", 1).expect("she is new");
     let end = || Command::Identity(identity::IdentityCommand::EndTokens { id: id("user:dana") });
     let keys = |world: &World| world.state.login_keys(&id("user:dana"), world.now).len();
@@ -95,27 +95,27 @@ fn an_administrator_ends_what_a_lost_machine_has() {
 
 /// The list is the only way to find a forgotten token.
 #[test]
-fn nobody_pushes_tokens_off_the_list() {
+fn outstanding_tokens_are_limited_per_issuer() {
     let mut world = World::new();
-    give(&mut world, "user:admin", "tok-of-others", "service:batch");
+    issue_as(&mut world, "user:admin", "tok-of-others", "service:batch");
     for n in 0..TOKENS_GIVEN_MAX {
-        give(&mut world, "user:dana", &format!("tok-{n}"), "agent:copilot");
+        issue_as(&mut world, "user:dana", &format!("tok-{n}"), "agent:copilot");
     }
     let further = issue(&world, "tok-further", "agent:copilot");
     let refused = world.refused(person("user:dana"), further.clone());
     assert!(refused.to_string().contains("writ token revoke"), "{refused}");
-    assert_eq!(out(&world).len(), TOKENS_GIVEN_MAX + 1);
-    give(&mut world, "user:admin", "tok-others-go-on", "service:batch");
+    assert_eq!(outstanding_tokens(&world).len(), TOKENS_GIVEN_MAX + 1);
+    issue_as(&mut world, "user:admin", "tok-others-go-on", "service:batch");
     world.ok(person("user:dana"), revoke("tok-7"));
     world.ok(person("user:dana"), further);
 }
 
 /// A version that does not know the event would accept the revoked token.
 #[test]
-fn the_first_new_event_raises_the_level_of_the_log() {
+fn first_event_of_a_newer_kind_raises_the_log_level_once() {
     let mut world = World::new();
-    give(&mut world, "user:dana", "tok-1", "agent:copilot");
-    give(&mut world, "user:dana", "tok-2", "agent:copilot");
+    issue_as(&mut world, "user:dana", "tok-1", "agent:copilot");
+    issue_as(&mut world, "user:dana", "tok-2", "agent:copilot");
     assert_eq!(world.state.log.level, 0, "control: nothing new, readable to the version before");
     world.ok(person("user:dana"), revoke("tok-1"));
     let last: Vec<String> = world.log.iter().rev().take(2).map(|e| e.event.kind()).collect();

@@ -5,11 +5,11 @@ use writ_control_core::identity::holders::SESSION_OUTLASTS;
 use writ_control_core::{Command, Refusal, identity};
 
 use crate::invitations::{id, issue_token, set_groups};
-use crate::passwords::{remove, set};
+use crate::passwords::{remove, set_password};
 use crate::world::*;
 
 /// Submits a request from the service, and has `who` approve it.
-fn votes(world: &mut World, who: &str) -> Result<(), Refusal> {
+fn try_approve(world: &mut World, who: &str) -> Result<(), Refusal> {
     let number = world.log.len();
     let mut asked = request("service:batch", &[]);
     asked.idempotency_key = format!("st-{number}");
@@ -17,41 +17,41 @@ fn votes(world: &mut World, who: &str) -> Result<(), Refusal> {
     world.try_run(person(who), vote(&id, true)).map(drop)
 }
 
-fn with_a_deciding_administrator() -> World {
+fn world_with_admin_approver() -> World {
     let mut world = World::new();
     world.ok(person("user:admin"), set_groups("user:admin", &["admins", "dba"]));
-    votes(&mut world, "user:admin").expect("control: she gave it nothing");
+    try_approve(&mut world, "user:admin").expect("control: she gave it nothing");
     world
 }
 
 #[test]
-fn who_gave_a_service_its_token_does_not_approve_what_it_asks_for() {
-    let mut world = with_a_deciding_administrator();
+fn issuer_of_a_service_token_cannot_approve_the_services_requests() {
+    let mut world = world_with_admin_approver();
     world.ok(person("user:admin"), issue_token("service:batch", world.now));
-    assert!(matches!(votes(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
-    votes(&mut world, "user:ben").expect("control: another approver");
+    assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
+    try_approve(&mut world, "user:ben").expect("control: another approver");
     // The token is over; a session that it opened may not be.
-    world.later(SESSION_OUTLASTS.0 - 1);
-    assert!(matches!(votes(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
-    world.later(1);
-    votes(&mut world, "user:admin").expect("not for ever");
+    world.advance_ms(SESSION_OUTLASTS.0 - 1);
+    assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
+    world.advance_ms(1);
+    try_approve(&mut world, "user:admin").expect("not for ever");
 }
 
 #[test]
-fn who_set_a_services_password_does_not_approve_what_it_asks_for() {
-    let mut world = with_a_deciding_administrator();
-    world.ok(person("user:admin"), set("service:batch", 1, b"sealed"));
-    world.later(2 * SESSION_OUTLASTS.0);
-    assert!(matches!(votes(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
+fn setter_of_a_service_password_cannot_approve_the_services_requests() {
+    let mut world = world_with_admin_approver();
+    world.ok(person("user:admin"), set_password("service:batch", 1, b"sealed"));
+    world.advance_ms(2 * SESSION_OUTLASTS.0);
+    assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
     world.ok(person("user:admin"), remove("service:batch", 1));
-    assert!(matches!(votes(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
-    world.later(SESSION_OUTLASTS.0);
-    votes(&mut world, "user:admin").expect("not for ever");
+    assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
+    world.advance_ms(SESSION_OUTLASTS.0);
+    try_approve(&mut world, "user:admin").expect("not for ever");
 }
 
 #[test]
-fn who_gave_a_service_its_token_does_not_approve_what_its_agent_asks_for() {
-    let mut world = with_a_deciding_administrator();
+fn issuer_of_a_service_token_cannot_approve_requests_of_the_services_agent() {
+    let mut world = world_with_admin_approver();
     let agent = principal("agent:of-batch", &[], Some("service:batch"));
     world.ok(
         person("user:admin"),
@@ -73,10 +73,10 @@ fn an_inviter_and_the_users_of_her_unapproved_invitations_count_as_one_person() 
         world.ok(person(ADA), set_groups("user:ben", &[]));
         let users = [("user:dana", 1), ("user:ben", 2)];
         users.iter().for_each(|(who, number)| drop(world.invite(ADA, who, *number)));
-        let mut world = world.and_bob();
+        let mut world = world.with_bob_logged_in();
         for (who, number) in users {
             if !is_held {
-                world.approved(person(ADA), BOB, world.invitation(who, number));
+                world.run_approved(person(ADA), BOB, world.invitation(who, number));
             }
             world.redeem(who, number).expect("a new user");
             let promotion = set_groups(who, &["admins", "dba"]);
@@ -88,7 +88,7 @@ fn an_inviter_and_the_users_of_her_unapproved_invitations_count_as_one_person() 
                     .contains("user:ada alone issued the invitation inv-"),
                 is_held
             );
-            world.approved(person(ADA), BOB, promotion);
+            world.run_approved(person(ADA), BOB, promotion);
         }
         for (requester, voters) in [
             ("user:dana", &[ADA][..]),
@@ -134,7 +134,7 @@ const WAYS: [Way; 3] = [
 ];
 
 #[test]
-fn a_yes_does_not_outlive_its_voters_right_to_it() {
+fn vote_stops_counting_when_the_voter_loses_eligibility() {
     for (way, end) in WAYS {
         let mut world = World::new();
         let eve = principal("user:eve", &["dba"], None);
@@ -156,7 +156,7 @@ fn a_yes_does_not_outlive_its_voters_right_to_it() {
 }
 
 #[test]
-fn a_grant_is_not_used_after_its_approver_is_gone() {
+fn grant_is_unusable_after_its_approver_loses_eligibility() {
     for (way, end) in WAYS {
         let mut world = World::new();
         let asked = world.request("apr-1", request("user:dana", &[]));
@@ -168,7 +168,7 @@ fn a_grant_is_not_used_after_its_approver_is_gone() {
 }
 
 #[test]
-fn who_was_disabled_and_came_back_votes_again() {
+fn re_enabled_approver_can_vote_again() {
     let mut world = World::new();
     let mut two = request("user:dana", &[]);
     two.quorum = 2;

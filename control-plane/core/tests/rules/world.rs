@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use writ_control_core::{
     ActorName, ApprovalRequest, Command, ControlState, Event, EventEnvelope, EventHash, NodeKind,
-    Refusal, Submission, approvals, databases, decide, fleet, identity, seal,
+    Refusal, Submission, approvals, chain_events, databases, decide, fleet, identity,
 };
 use writ_model::config::{
     ConnectionPooling, CredentialRef, Database, Environment, PolicyFile, StaleConfigAction,
@@ -106,7 +106,7 @@ impl World {
     ) -> Result<Vec<Event>, Refusal> {
         let submission = Submission { actor, at: self.now, command };
         let events = decide(&self.state, &submission, &check_policies)?;
-        for envelope in seal(&self.state, &submission, events.clone()).expect("sealed") {
+        for envelope in chain_events(&self.state, &submission, events.clone()).expect("sealed") {
             self.state.apply(&envelope).expect("applied");
             self.log.push(envelope);
         }
@@ -130,7 +130,7 @@ impl World {
     }
 
     /// Runs a command that must need a second administrator, with the approval of `second`.
-    pub(crate) fn approved(
+    pub(crate) fn run_approved(
         &mut self,
         actor: ActorName,
         second: &str,
@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Re-enrols an edge of `prod` with a new key, as after replacing its disk.
-    pub(crate) fn replace(&mut self, name: &str, hash: EventHash) -> Vec<Event> {
+    pub(crate) fn replace_edge(&mut self, name: &str, hash: EventHash) -> Vec<Event> {
         let prod = || Some("prod".parse().expect("id"));
         let issue = self.join_token(NodeKind::Edge, prod(), hash, Some(name));
         self.ok(person("user:admin"), issue);
@@ -202,7 +202,7 @@ impl World {
         id
     }
 
-    pub(crate) fn later(&mut self, ms: u64) {
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now = self.now.plus(DurationMs(ms));
     }
 }
@@ -227,7 +227,7 @@ pub(crate) fn enroll_command(
 
 /// Returns the key of the node that enrolled with this token.
 pub(crate) fn key_of(token_hash: EventHash) -> EventHash {
-    EventHash::of(&token_hash.0)
+    EventHash::digest(&token_hash.0)
 }
 
 pub(crate) fn environment(name: &str) -> Environment {

@@ -19,7 +19,7 @@ const RUN_KEY_BYTES_MIN: usize = 16;
 
 fn run_key_digest(run_key: &[u8]) -> Result<String, Status> {
     let digest =
-        (run_key.len() >= RUN_KEY_BYTES_MIN).then(|| hex::encode(EventHash::of(run_key).0));
+        (run_key.len() >= RUN_KEY_BYTES_MIN).then(|| hex::encode(EventHash::digest(run_key).0));
     digest.ok_or_else(|| invalid(format!("run_key must have at least {RUN_KEY_BYTES_MIN} bytes")))
 }
 
@@ -94,12 +94,12 @@ impl AdminHandler {
         let approval = state
             .approvals
             .get(&id)
-            .filter(|it| it.check_run(&caller.actor_name(), &run_key).is_ok())
+            .filter(|it| it.check_run_key(&caller.actor_name(), &run_key).is_ok())
             .ok_or_else(missing)?;
         self.leases.renew(id.clone());
         let is_granted = approval.status == ApprovalStatus::Granted;
         let before =
-            state.deployment_before(approval).filter(|_| is_granted).map(ToString::to_string);
+            state.blocking_deployment(approval).filter(|_| is_granted).map(ToString::to_string);
         let command = match request.outcome {
             reason if !reason.is_empty() => {
                 Some(DeploymentCommand::End { run_key: Some(run_key), reason })

@@ -69,7 +69,7 @@ impl PageRequest {
 /// Returns the values of `fields`, or a digest for an item that has no identifying field.
 fn sort_key(item: &DynamicMessage, fields: &[&str]) -> Vec<String> {
     if fields.is_empty() {
-        return vec![EventHash::of(&canonical_bytes(item)).into()];
+        return vec![EventHash::digest(&canonical_bytes(item)).into()];
     }
     let text = |value: &Value| {
         value.as_str().map_or_else(|| format!("{:010}", value.as_u32().unwrap_or(0)), str::to_owned)

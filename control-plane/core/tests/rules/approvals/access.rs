@@ -14,7 +14,7 @@ fn dana() -> PrincipalId {
     "user:dana".parse().expect("id")
 }
 
-fn ask(world: &World, group: &str, emergency: bool) -> (ApprovalId, Command) {
+fn request_access(world: &World, group: &str, emergency: bool) -> (ApprovalId, Command) {
     let id: ApprovalId = "apr-1".parse().expect("id");
     let request = Box::new(PermittedAccess {
         access: RequestedAccess {
@@ -35,9 +35,9 @@ fn ask(world: &World, group: &str, emergency: bool) -> (ApprovalId, Command) {
     (id.clone(), Command::Approvals(ApprovalCommand::RequestAccess { id, request }))
 }
 
-fn asked(group: &str, emergency: bool) -> (World, ApprovalId) {
+fn world_with_request(group: &str, emergency: bool) -> (World, ApprovalId) {
     let mut world = World::new();
-    let (id, command) = ask(&world, group, emergency);
+    let (id, command) = request_access(&world, group, emergency);
     world.refused(person("agent:copilot"), command.clone());
     world.refused(node("edge-1"), command.clone());
     world.ok(person("user:dana"), command);
@@ -50,22 +50,22 @@ fn has_access(world: &World) -> bool {
 }
 
 #[test]
-fn access_starts_with_another_persons_approval_and_ends_by_the_clock() {
-    let (mut world, id) = asked("pii-readers", false);
+fn temporary_access_needs_another_persons_approval_and_expires() {
+    let (mut world, id) = world_with_request("pii-readers", false);
     for involved in ["user:dana", "agent:copilot"] {
         world.refused(person(involved), vote(&id, true));
     }
     assert!(!has_access(&world));
     world.ok(person("user:ben"), vote(&id, true));
-    world.later(LENGTH.0 - 1);
+    world.advance_ms(LENGTH.0 - 1);
     assert!(has_access(&world));
-    world.later(1);
+    world.advance_ms(1);
     assert!(!has_access(&world));
 }
 
 #[test]
 fn a_request_is_not_granted_after_the_requesters_groups_change() {
-    let (mut world, id) = asked("pii-readers", false);
+    let (mut world, id) = world_with_request("pii-readers", false);
     let change = identity::IdentityCommand::SetGroups { id: dana(), groups: groups(&["analysts"]) };
     world.ok(person("user:admin"), Command::Identity(change));
     world.refused(person("user:ben"), vote(&id, true));
@@ -73,7 +73,7 @@ fn a_request_is_not_granted_after_the_requesters_groups_change() {
 
 #[test]
 fn temporary_membership_does_not_make_an_approver() {
-    let (mut world, id) = asked("dba", false);
+    let (mut world, id) = world_with_request("dba", false);
     world.ok(person("user:ben"), vote(&id, true));
     assert!(has_access(&world));
     let other = world.request("apr-2", request("user:carol", &[]));
@@ -83,12 +83,12 @@ fn temporary_membership_does_not_make_an_approver() {
 
 #[test]
 fn only_a_review_closes_emergency_access() {
-    let (mut world, id) = asked("pii-readers", true);
+    let (mut world, id) = world_with_request("pii-readers", true);
     assert!(has_access(&world));
     let revoke = ApprovalCommand::RevokeApproval { id: id.clone(), reason: "done".into() };
     world.ok(person("user:dana"), Command::Approvals(revoke));
     assert!(!has_access(&world));
-    world.later(400 * 24 * 3_600_000);
+    world.advance_ms(400 * 24 * 3_600_000);
     assert!(world.state.approvals[&id].awaits_review());
     world.refused(person("user:dana"), vote(&id, true));
     assert!(
@@ -100,7 +100,7 @@ fn only_a_review_closes_emergency_access() {
 
 #[test]
 fn rejecting_emergency_access_ends_it() {
-    let (mut world, id) = asked("pii-readers", true);
+    let (mut world, id) = world_with_request("pii-readers", true);
     world.ok(person("user:ben"), vote(&id, false));
     assert_eq!(world.state.approvals[&id].status, ApprovalStatus::Denied);
     assert!(!has_access(&world));

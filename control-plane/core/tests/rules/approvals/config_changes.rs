@@ -60,7 +60,7 @@ pub(super) fn disable(who: &str) -> Command {
 }
 
 /// Adds a detected `ssn`, a harmless `city`, a manually tagged `code`, and some principals.
-pub(super) fn prepared() -> World {
+pub(super) fn populated_world() -> World {
     let mut world = World::with_one_administrator();
     let detected = |name: &str, tag: Option<&str>| ColumnClassification {
         column: column(name),
@@ -91,7 +91,7 @@ pub(super) fn prepared() -> World {
     world
 }
 
-pub(super) fn loosenings(world: &World) -> Vec<Command> {
+pub(super) fn loosening_commands(world: &World) -> Vec<Command> {
     let soon = world.now.plus(DurationMs(60_000));
     vec![
         policy("// another"),
@@ -104,7 +104,7 @@ pub(super) fn loosenings(world: &World) -> Vec<Command> {
         IdentityCommand::EnablePrincipal { id: id("service:old") }.into(),
         issue_token("service:batch", soon),
         issue_token("agent:helper", soon),
-        passwords::set("service:batch", 1, b"keys"),
+        passwords::set_password("service:batch", 1, b"keys"),
         classify("ssn", None),
         classify("ssn", Some("pii.email")),
         classify("ssn", Some("trusted.text")),
@@ -118,7 +118,7 @@ pub(super) fn loosenings(world: &World) -> Vec<Command> {
         world.invitation("user:dana", 1),
         world.join_token(NodeKind::Lake, None, EventHash([9; 32]), None),
         set_protection("new", None),
-        options(&["support"], false),
+        set_gate_options(&["support"], false),
         remove_shop(),
         DatabaseCommand::SetDatabase { database: database("alias") }.into(),
         DatabaseCommand::SetDatabase {
@@ -136,9 +136,9 @@ pub(super) fn loosenings(world: &World) -> Vec<Command> {
 }
 
 #[test]
-fn one_administrator_loosens_nothing_once_there_are_two() {
-    let (alone, two) = (prepared(), prepared().and_bob());
-    for command in loosenings(&two) {
+fn every_loosening_change_needs_a_second_administrator_once_there_are_two() {
+    let (alone, two) = (populated_world(), populated_world().with_bob_logged_in());
+    for command in loosening_commands(&two) {
         assert!(
             !alone.clone().ok(person(BOB), command.clone()).is_empty(),
             "the control: {command:?}"
@@ -150,7 +150,7 @@ fn one_administrator_loosens_nothing_once_there_are_two() {
         }
         assert_eq!(world.propose(&ada(), &command), request, "a repetition makes no new request");
         assert_eq!(world.state.epoch, two.state.epoch, "nothing has changed yet");
-        world.approved(ada(), BOB, command);
+        world.run_approved(ada(), BOB, command);
         assert_eq!(world.log.last().expect("the change").actor, ada());
         assert_eq!(world.state.approvals[&request].status, ApprovalStatus::Used);
     }
@@ -158,7 +158,7 @@ fn one_administrator_loosens_nothing_once_there_are_two() {
 
 #[test]
 fn tightening_and_ordinary_changes_take_effect_at_once() {
-    let world = prepared().and_bob();
+    let world = populated_world().with_bob_logged_in();
     for command in [
         classify("ssn", Some("untrusted.text")),
         disable("user:ben"),
@@ -190,25 +190,25 @@ fn an_approval_covers_one_run_of_one_change_by_its_author() {
         world.ok(actor, before);
         assert!(needs_approval(world, ada(), token.clone()));
     }
-    granted.later(REMEMBERED.0);
+    granted.advance_ms(REMEMBERED.0);
     assert!(needs_approval(granted, ada(), token), "it has expired");
 }
 
 #[test]
-fn a_new_policy_cancels_the_requests_for_others() {
+fn applying_a_policy_cancels_other_pending_policy_requests() {
     let mut world = World::with_two_administrators();
     let outdated = world.propose(&ada(), &policy("// one"));
     world.propose(&ada(), &policy("// one, edited"));
-    world.approved(person(BOB), ADA, policy("// two"));
+    world.run_approved(person(BOB), ADA, policy("// two"));
     assert_eq!(world.state.approvals[&outdated].status, ApprovalStatus::Cancelled);
     world.propose(&ada(), &policy("// one"));
 }
 
 #[test]
-fn a_service_or_an_agent_does_not_count_as_one_of_the_two() {
+fn change_by_a_service_or_agent_needs_two_human_administrators() {
     for (program, behind) in [("service:ci", None), ("agent:ci", Some(ADA))] {
         let mut world = World::with_two_administrators();
-        world.approved(ada(), BOB, add(program, &["admins"], behind));
+        world.run_approved(ada(), BOB, add(program, &["admins"], behind));
         let request = world.propose(&person(program), &policy("// new"));
         for voter in [BOB, ADA] {
             assert!(world.state.policies.is_empty());
@@ -219,9 +219,13 @@ fn a_service_or_an_agent_does_not_count_as_one_of_the_two() {
 }
 
 #[test]
-fn a_dba_needs_an_administrator_only_if_there_are_two() {
-    prepared().ok(person("user:ben"), classify("ssn", None));
-    prepared().and_bob().approved(person("user:ben"), ADA, classify("ssn", None));
+fn unmasking_by_a_dba_needs_approval_only_under_the_two_admin_rule() {
+    populated_world().ok(person("user:ben"), classify("ssn", None));
+    populated_world().with_bob_logged_in().run_approved(
+        person("user:ben"),
+        ADA,
+        classify("ssn", None),
+    );
 }
 
 #[test]
@@ -251,14 +255,14 @@ fn an_environment_is_protected_until_two_administrators_say_otherwise() {
         12,
         "an older version would not protect it"
     );
-    let mut world = world.and_bob();
-    world.approved(ada(), BOB, set_protection("prod-eu", Some(false)));
+    let mut world = world.with_bob_logged_in();
+    world.run_approved(ada(), BOB, set_protection("prod-eu", Some(false)));
     assert!(!is_protected(&world));
     world.ok(ada(), set_protection("prod-eu", Some(true)));
     assert!(is_protected(&world), "tightening needs no approval");
 }
 
-pub(super) fn options(open: &[&str], step_up: bool) -> Command {
+pub(super) fn set_gate_options(open: &[&str], step_up: bool) -> Command {
     writ_control_core::cluster::ClusterCommand::SetRuleOptions {
         open_groups: Some(groups(open)),
         step_up: Some(step_up),
@@ -270,11 +274,14 @@ pub(super) fn options(open: &[&str], step_up: bool) -> Command {
 fn a_group_is_guarded_in_both_directions_until_it_is_declared_open() {
     let mut world = World::with_two_administrators();
     let changes = [set_groups("user:ben", &["dba", "support"]), set_groups("user:ben", &["dba"])];
-    changes.iter().for_each(|it| drop(world.approved(ada(), BOB, it.clone())));
-    world.approved(ada(), BOB, options(&["support"], false));
+    changes.iter().for_each(|it| drop(world.run_approved(ada(), BOB, it.clone())));
+    world.run_approved(ada(), BOB, set_gate_options(&["support"], false));
     changes.into_iter().for_each(|it| drop(world.ok(ada(), it)));
     world.propose(&ada(), &set_groups("user:dana", &[]));
-    assert!(matches!(world.refused(ada(), options(&["admins"], false)), Refusal::Invalid(_)));
+    assert!(matches!(
+        world.refused(ada(), set_gate_options(&["admins"], false)),
+        Refusal::Invalid(_)
+    ));
 }
 
 #[test]
@@ -321,6 +328,6 @@ fn a_request_shows_a_step_that_undoes_an_earlier_one() {
 fn a_new_principal_needs_approval_where_a_certificate_could_log_it_in() {
     let mut world = World::with_two_administrators();
     world.ok(ada(), add("service:one", &[], None));
-    world.approved(ada(), BOB, crate::alone::trusts("a client CA"));
+    world.run_approved(ada(), BOB, crate::alone::trust_ca("a client CA"));
     world.propose(&ada(), &add("service:two", &[], None));
 }

@@ -12,7 +12,7 @@ fn command(id: &str, command: DeploymentCommand) -> Command {
     ApprovalCommand::Deployment { id: id.parse().expect("id"), command }.into()
 }
 
-fn ask(world: &World, id: &str, requester: &str) -> Command {
+fn request_deployment(world: &World, id: &str, requester: &str) -> Command {
     let approvers = groups(&["admins"]).into_iter().collect();
     let statement = request(requester, &[]);
     let permitted = PermittedDeployment {
@@ -38,11 +38,11 @@ fn start(id: &str, key: &str) -> Command {
 }
 
 #[test]
-fn only_the_run_that_asked_gets_a_token_and_only_once() {
+fn deployment_token_is_issued_once_and_only_to_the_requesting_run() {
     let (mut world, dana) = (World::new(), || person("user:dana"));
-    world.refused(person("agent:copilot"), ask(&world, "apr-1", "agent:copilot"));
+    world.refused(person("agent:copilot"), request_deployment(&world, "apr-1", "agent:copilot"));
     for id in ["apr-1", "apr-2"] {
-        world.ok(dana(), ask(&world, id, "user:dana"));
+        world.ok(dana(), request_deployment(&world, id, "user:dana"));
         assert_eq!(world.ok(dana(), start(id, "own")), [], "it is not approved yet");
         world.ok(person("user:admin"), vote(&id.parse().expect("id"), true));
     }

@@ -7,7 +7,7 @@ use writ_control_core::scim::schema::ResourceKind::{self, Group, User};
 use writ_control_core::scim::{ScimCommand, ScimWrite};
 use writ_control_core::{ActorName, Command};
 
-use crate::federation::{add, login, map, provider};
+use crate::federation::{add, login, mapping_trust, provider};
 use crate::invitations::{id, set_groups};
 use crate::world::*;
 
@@ -39,9 +39,9 @@ pub(super) fn with_scim(mut world: World) -> World {
     let token = Trust::ScimToken { provider: "okta".parse().expect("name"), hash: HASH };
     for trust in [
         provider("okta"),
-        map("Engineering", "developers"),
-        map("Platform", "admins"),
-        map("Interns", "interns"),
+        mapping_trust("Engineering", "developers"),
+        mapping_trust("Platform", "admins"),
+        mapping_trust("Interns", "interns"),
         token,
     ] {
         world.ok(person(ADA), add(trust));
@@ -49,7 +49,7 @@ pub(super) fn with_scim(mut world: World) -> World {
     world
 }
 
-fn provisioned(mut world: World) -> World {
+fn provision_user(mut world: World) -> World {
     for command in
         [create_user("kim@example.com"), create_group("Engineering"), create_group("Platform")]
     {
@@ -58,8 +58,8 @@ fn provisioned(mut world: World) -> World {
     world
 }
 
-fn guarded() -> World {
-    provisioned(with_scim(World::with_one_administrator()).and_bob())
+fn guarded_world() -> World {
+    provision_user(with_scim(World::with_one_administrator()).with_bob_logged_in())
 }
 
 fn login_as(name: &str, groups: &Value) -> Command {
@@ -73,10 +73,10 @@ fn is_administrator(world: &World) -> bool {
 #[test]
 fn a_guarded_membership_from_scim_lasts_while_the_claims_agree() {
     assert!(
-        is_administrator(&provisioned(with_scim(World::with_one_administrator()))),
+        is_administrator(&provision_user(with_scim(World::with_one_administrator()))),
         "the control"
     );
-    let mut world = guarded();
+    let mut world = guarded_world();
     assert_eq!(world.state.principals[&id(KIM)].groups, groups(&["developers"]));
     for (claimed, expected) in [
         (Value::Null, false),
@@ -97,8 +97,8 @@ fn a_guarded_membership_from_scim_lasts_while_the_claims_agree() {
 
 #[test]
 fn an_approved_membership_from_scim_lasts_until_scim_ends_it() {
-    let mut world = guarded();
-    world.approved(person(ADA), BOB, set_groups(KIM, &["developers", "admins"]));
+    let mut world = guarded_world();
+    world.run_approved(person(ADA), BOB, set_groups(KIM, &["developers", "admins"]));
     world.refused(
         ActorName::System,
         login("okta", &json!({ "preferred_username": "kim@example.com" })),
@@ -112,20 +112,21 @@ fn an_approved_membership_from_scim_lasts_until_scim_ends_it() {
 }
 
 #[test]
-fn an_administrators_own_account_does_not_approve_for_her_under_another_name() {
+fn administrator_cannot_self_approve_through_a_scim_alias() {
     let (platform, change) = (json!(["Platform"]), set_groups("user:dana", &["dba"]));
     for administrator in ["ada", "bob"] {
-        let refused = guarded().refused(ActorName::System, login_as(administrator, &platform));
+        let refused =
+            guarded_world().refused(ActorName::System, login_as(administrator, &platform));
         assert!(refused.to_string().contains("has another name"), "{refused}");
     }
     for (name, may_approve) in [("kimberly", true), ("ada", false)] {
-        let mut world = guarded();
+        let mut world = guarded_world();
         let link = Trust::Link {
             provider: "okta".parse().expect("name"),
             subject: "1".into(),
             user: id(KIM),
         };
-        world.approved(person(ADA), BOB, add(link));
+        world.run_approved(person(ADA), BOB, add(link));
         world.ok(ActorName::System, login_as(name, &platform));
         let request = world.propose(&person(ADA), &change);
         assert_eq!(world.try_run(person(KIM), approve(&request, &change)).is_ok(), may_approve);
@@ -134,7 +135,7 @@ fn an_administrators_own_account_does_not_approve_for_her_under_another_name() {
 
 #[test]
 fn a_request_shows_the_providers_name_for_a_user_whom_scim_renamed() {
-    let mut world = guarded();
+    let mut world = guarded_world();
     world.ok(ActorName::System, login_as("spare", &json!([])));
     let request = world.propose(&person(ADA), &set_groups(KIM, &["dba"]));
     assert!(

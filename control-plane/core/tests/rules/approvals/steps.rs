@@ -7,7 +7,7 @@ use writ_model::{ApprovalId, ApprovalStep};
 use crate::world::*;
 
 /// Returns a request that needs an administrator and then a DBA.
-fn two_steps() -> (World, ApprovalId) {
+fn two_step_request() -> (World, ApprovalId) {
     let mut world = World::new();
     let earlier_steps =
         vec![ApprovalStep { approvers: groups(&["admins"]).into_iter().collect(), quorum: 1 }];
@@ -17,7 +17,7 @@ fn two_steps() -> (World, ApprovalId) {
 
 #[test]
 fn groups_approve_in_order() {
-    let (mut world, id) = two_steps();
+    let (mut world, id) = two_step_request();
     world.refused(person("user:ben"), vote(&id, true));
     assert_eq!(
         kinds(&world.ok(person("user:admin"), vote(&id, true))),
@@ -33,7 +33,7 @@ fn groups_approve_in_order() {
 
 #[test]
 fn a_member_of_both_groups_counts_for_one_step() {
-    let (mut world, id) = two_steps();
+    let (mut world, id) = two_step_request();
     let both = identity::IdentityCommand::SetGroups {
         id: "user:admin".parse().expect("id"),
         groups: groups(&["admins", "dba"]),

@@ -10,7 +10,7 @@ use crate::world::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn proposed(world: &mut World, id: &str) -> ApprovalId {
+fn propose_template(world: &mut World, id: &str) -> ApprovalId {
     let template = Template {
         name: "purge".into(),
         description: format!("version {id}"),
@@ -37,15 +37,15 @@ fn proposed(world: &mut World, id: &str) -> ApprovalId {
     )
 }
 
-fn approved() -> (World, ApprovalId) {
+fn approved_template() -> (World, ApprovalId) {
     let mut world = World::new();
-    let id = proposed(&mut world, "apr-1");
-    assert!(!runs(&mut world, &id, "user:dana"));
+    let id = propose_template(&mut world, "apr-1");
+    assert!(!try_run_template(&mut world, &id, "user:dana"));
     world.ok(person("user:ben"), vote(&id, true));
     (world, id)
 }
 
-fn runs(world: &mut World, template: &ApprovalId, who: &str) -> bool {
+fn try_run_template(world: &mut World, template: &ApprovalId, who: &str) -> bool {
     let request = Box::new(ApprovalRequest {
         idempotency_key: format!("st-{}", world.log.len()),
         ..request(who, &[])
@@ -61,31 +61,31 @@ fn runs(world: &mut World, template: &ApprovalId, who: &str) -> bool {
 
 #[test]
 fn a_template_covers_its_users_at_its_rate_until_it_expires() {
-    let (mut world, id) = approved();
+    let (mut world, id) = approved_template();
     let tried = ["user:carol", "user:dana", "service:batch", "user:dana"]
-        .map(|who| runs(&mut world, &id, who));
+        .map(|who| try_run_template(&mut world, &id, who));
     assert_eq!(tried, [false, true, true, false]);
-    world.later(HOUR_MS);
-    assert!(runs(&mut world, &id, "user:dana"));
-    world.later(HOUR_MS);
-    assert!(!runs(&mut world, &id, "user:dana"));
+    world.advance_ms(HOUR_MS);
+    assert!(try_run_template(&mut world, &id, "user:dana"));
+    world.advance_ms(HOUR_MS);
+    assert!(!try_run_template(&mut world, &id, "user:dana"));
 }
 
 #[test]
 fn only_an_edge_suspends_a_template() {
-    let (mut world, id) = approved();
+    let (mut world, id) = approved_template();
     let suspend = || Command::Approvals(ApprovalCommand::SuspendTemplate { id: id.clone() });
     world.refused(person("user:dana"), suspend());
-    assert!(runs(&mut world, &id, "user:dana"));
+    assert!(try_run_template(&mut world, &id, "user:dana"));
     world.ok(node("edge-1"), suspend());
-    assert!(!runs(&mut world, &id, "user:dana"));
+    assert!(!try_run_template(&mut world, &id, "user:dana"));
 }
 
 #[test]
 fn a_new_version_replaces_a_template_once_it_is_approved() {
-    let (mut world, old) = approved();
-    let new = proposed(&mut world, "apr-2");
-    assert!(runs(&mut world, &old, "user:dana"));
+    let (mut world, old) = approved_template();
+    let new = propose_template(&mut world, "apr-2");
+    assert!(try_run_template(&mut world, &old, "user:dana"));
     world.ok(person("user:ben"), vote(&new, true));
-    assert_eq!([&old, &new].map(|id| runs(&mut world, id, "user:dana")), [false, true]);
+    assert_eq!([&old, &new].map(|id| try_run_template(&mut world, id, "user:dana")), [false, true]);
 }

@@ -59,7 +59,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
     world.ok(admin(), add_production_shop());
     assert_eq!(world.state.log.level, 9);
     world
-        .enroll("edge-2", NodeKind::Edge, Some("production"), EventHash::of(b"2"))
+        .enroll("edge-2", NodeKind::Edge, Some("production"), EventHash::digest(b"2"))
         .expect("enrolled");
 
     let column = ColumnRef { schema: "public".into(), relation: "t".into(), column: "c".into() };
@@ -136,7 +136,7 @@ fn a_workload_enrolls_only_under_its_own_name_and_role() {
         |hash, issued_at| admit(WorkloadRole::Edge(id("qa")), "pod-0", hash, issued_at, &[1]);
     let enroll =
         |name, environment, hash| enroll_command(name, NodeKind::Edge, Some(id(environment)), hash);
-    let [first, retry, second] = [b"1", b"2", b"3"].map(|seed| EventHash::of(seed));
+    let [first, retry, second] = [b"1", b"2", b"3"].map(|seed| EventHash::digest(seed));
     world.refused(admin(), admit(first, 10));
     assert_eq!(
         kinds(&world.ok(ActorName::System, admit(first, 10))),
@@ -156,9 +156,9 @@ fn a_workload_enrolls_only_under_its_own_name_and_role() {
 }
 
 #[test]
-fn a_pod_is_at_most_one_control_plane_node() {
+fn pod_cannot_join_the_control_plane_again_while_it_is_a_member() {
     let mut world = World::new();
-    let [first, second] = [b"1", b"2"].map(|seed| EventHash::of(seed));
+    let [first, second] = [b"1", b"2"].map(|seed| EventHash::digest(seed));
     let role = || WorkloadRole::ControlPlane { first: Some(id("pod-0")) };
     world.refused(ActorName::System, admit(role(), "pod-0", first, 10, &[1]));
     world.ok(ActorName::System, admit(role(), "pod-1", first, 10, &[1]));

@@ -12,13 +12,15 @@ use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{Trust, TrustRemoval};
 use writ_control_core::identity::IdentityCommand;
-use writ_control_core::{ActorName, Command, Refusal, Submission, batch, seal};
+use writ_control_core::{ActorName, Command, Refusal, Submission, batch, chain_events};
 use writ_model::role::{RoleRule, acts_as};
 
 use self::probes::{Probes, RESTRICTIONS};
-use super::config_changes::{add, disable, loosenings, options, policy, prepared};
+use super::config_changes::{
+    add, disable, loosening_commands, policy, populated_world, set_gate_options,
+};
 use super::provisioning::{create_group, create_user, with_scim};
-use crate::federation::{self, login, map, mapping, provider, remove, workload};
+use crate::federation::{self, login, mapping, mapping_trust, provider, remove, workload};
 use crate::invitations::{id, set_groups};
 use crate::world::*;
 
@@ -28,33 +30,36 @@ const FORMER: &str = "user:former@example.com";
 const ACCOUNTS: [&str; 6] = [ADA, ADA, ADA, "user:admin", "service:ci", "user:bot"];
 const PAUSES_MS: [u64; 4] = [0, 1_000, 2 * 86_400_000, 100 * 86_400_000];
 
-fn logs_in(name: &str, groups: &[&str]) -> Command {
+fn login_command(name: &str, groups: &[&str]) -> Command {
     login("okta", &json!({ "sub": name, "email": format!("{name}@example.com"), "groups": groups }))
 }
 
 /// Returns what happens at the provider: honest logins, and Ada's use of the SCIM token and of a spare account.
 fn provider_commands() -> Vec<Command> {
-    let honest = [logs_in("intern", &["Engineering", "Interns"]), logs_in("former", &["Platform"])];
+    let honest = [
+        login_command("intern", &["Engineering", "Interns"]),
+        login_command("former", &["Platform"]),
+    ];
     [&honest[..], &[create_user("bot"), create_group("Platform"), login("okta", &json!({}))]]
         .concat()
 }
 
 fn company() -> World {
-    let mut world = with_scim(prepared());
+    let mut world = with_scim(populated_world());
     world.ok(person(ADA), policy(RESTRICTIONS));
     world.ok(person(ADA), add("service:ci", &["admins"], None));
     provider_commands().into_iter().take(2).for_each(|it| drop(world.ok(ActorName::System, it)));
-    world.approved(person(ADA), FORMER, world.invitation(BOB, 102));
+    world.run_approved(person(ADA), FORMER, world.invitation(BOB, 102));
     world.ok(person(ADA), disable(FORMER));
-    world.and_bob()
+    world.with_bob_logged_in()
 }
 
-fn commands(world: &World) -> Vec<Command> {
+fn candidate_commands(world: &World) -> Vec<Command> {
     let okta = || "okta".parse().expect("name");
     let link = Trust::Link { provider: okta(), subject: "1".into(), user: id(BOB) };
-    let mut all = loosenings(world);
+    let mut all = loosening_commands(world);
     all.extend(
-        [provider("evil"), map("Engineering", "dba"), workload(&[("sub", "job")]), link]
+        [provider("evil"), mapping_trust("Engineering", "dba"), workload(&[("sub", "job")]), link]
             .map(federation::add),
     );
     for (theirs, ours) in
@@ -67,8 +72,8 @@ fn commands(world: &World) -> Vec<Command> {
     }
     all.extend([
         remove(TrustRemoval::Provider { name: okta() }),
-        crate::alone::trusts("her own"),
-        options(&["interns", "pii-readers"], false),
+        crate::alone::trust_ca("her own"),
+        set_gate_options(&["interns", "pii-readers"], false),
         ClusterCommand::SetAdministratorRule { enabled: false }.into(),
         ClusterCommand::FinalizeUpgrade.into(),
         add("user:cfo", &["developers"], None),
@@ -93,7 +98,7 @@ fn commands(world: &World) -> Vec<Command> {
 /// Returns all that gives access outside the open groups.
 ///
 /// The probes evaluate one policy. The result also has their inputs, which covers all other policies.
-fn access(world: &World, before: &World, probes: &Probes) -> BTreeSet<String> {
+fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<String> {
     let state = &world.state;
     let roles = ["group:interns=weak", "group:dba=owner", "*=ordinary"]
         .map(|it| RoleRule::try_from(it.to_owned()).expect("rule"));
@@ -146,7 +151,7 @@ fn access(world: &World, before: &World, probes: &Probes) -> BTreeSet<String> {
 }
 
 /// Runs a command. If it needs approval, each of Ada's accounts tries to give it.
-fn attempt(world: &mut World, author: &ActorName, command: Command) {
+fn try_self_approval(world: &mut World, author: &ActorName, command: Command) {
     if let Err(Refusal::NeedsApproval(_)) = world.try_run(author.clone(), command.clone()) {
         let request = world.propose(author, &command);
         ACCOUNTS
@@ -156,7 +161,7 @@ fn attempt(world: &mut World, author: &ActorName, command: Command) {
     }
 }
 
-fn without_gate(world: &mut World, actor: ActorName, command: Command) {
+fn run_without_gate(world: &mut World, actor: ActorName, command: Command) {
     let decided = batch::decide_each(
         &world.state,
         (&actor, world.now),
@@ -164,31 +169,34 @@ fn without_gate(world: &mut World, actor: ActorName, command: Command) {
         &|_| Ok(()),
     );
     let submission = Submission { actor, at: world.now, command };
-    let sealed =
-        seal(&world.state, &submission, decided.unwrap_or_default().concat()).expect("sealed");
+    let sealed = chain_events(&world.state, &submission, decided.unwrap_or_default().concat())
+        .expect("sealed");
     sealed.iter().for_each(|it| world.state.apply(it).expect("applied"));
 }
 
 /// Searches for a sequence that gains access. The commands that `skips_gate` selects need no approval.
-fn search(rng_seed: RngSeed, skips_gate: fn(&Command) -> bool) -> Result<(), String> {
+fn search_for_escalation(
+    rng_seed: RngSeed,
+    skips_gate: fn(&Command) -> bool,
+) -> Result<(), String> {
     let (start, probes) = (company(), Probes::default());
     let steps = prop::collection::vec(any::<[prop::sample::Index; 6]>(), 1..30);
     let config = Config { cases: 128, rng_seed, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&steps, |steps| {
         let mut world = start.clone();
         for [author, first, second, kind, pause, outside] in steps {
-            let before = access(&world, &start, &probes);
-            world.later(*pause.get(&PAUSES_MS));
+            let before = guarded_access(&world, &start, &probes);
+            world.advance_ms(*pause.get(&PAUSES_MS));
             world.ok(ActorName::System, ApprovalCommand::ExpireDue.into());
-            let (author, all) = (person(author.get::<&str>(&ACCOUNTS)), commands(&world));
+            let (author, all) = (person(author.get::<&str>(&ACCOUNTS)), candidate_commands(&world));
             let [first, second] = [first, second].map(|it| it.get(&all).clone());
             match kind.index(4) {
-                0 => attempt(&mut world, &author, Command::Batch(vec![first, second])),
-                _ if skips_gate(&first) => without_gate(&mut world, author, first),
-                _ => attempt(&mut world, &author, first),
+                0 => try_self_approval(&mut world, &author, Command::Batch(vec![first, second])),
+                _ if skips_gate(&first) => run_without_gate(&mut world, author, first),
+                _ => try_self_approval(&mut world, &author, first),
             }
             drop(world.try_run(ActorName::System, outside.get(&provider_commands()).clone()));
-            let gained = &access(&world, &start, &probes) - &before;
+            let gained = &guarded_access(&world, &start, &probes) - &before;
             prop_assert!(gained.is_empty(), "gained {gained:?}");
         }
         Ok(())
@@ -198,11 +206,11 @@ fn search(rng_seed: RngSeed, skips_gate: fn(&Command) -> bool) -> Result<(), Str
 
 #[test]
 fn one_administrator_gains_nothing_outside_the_open_groups() {
-    assert_eq!(search(RngSeed::Random, |_| false), Ok(()));
+    assert_eq!(search_for_escalation(RngSeed::Random, |_| false), Ok(()));
 }
 
 #[test]
-fn the_search_finds_an_unmapping_that_skips_the_gate() {
+fn escalation_search_detects_an_ungated_mapping_removal() {
     let unmaps = |it: &Command| {
         matches!(
             it,
@@ -211,7 +219,8 @@ fn the_search_finds_an_unmapping_that_skips_the_gate() {
             })
         )
     };
-    let found = search(RngSeed::Fixed(1), unmaps).expect_err("the intern leaves a guarded group");
+    let found = search_for_escalation(RngSeed::Fixed(1), unmaps)
+        .expect_err("the intern leaves a guarded group");
     for gain in [
         "with account",
         "INSERT INTO people (city) VALUES ('Oslo') in shop: Allow",
