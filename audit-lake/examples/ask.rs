@@ -107,11 +107,11 @@ async fn main() -> Result<(), Error> {
     for (place, question) in QUESTIONS.iter().enumerate() {
         let said = |parameter: &QuestionParameter| {
             let known = SAID.iter().find(|(name, _)| *name == parameter.name);
-            known.copied().filter(|_| parameter.is_needed)
+            known.copied().filter(|_| parameter.is_required)
         };
         let mut values: Vec<(&str, &str)> = question.parameters.iter().filter_map(said).collect();
         values.push(("since", SINCE));
-        let sql = question.sql(&values)?;
+        let sql = question.render_sql(&values)?;
         let (best, rows) = time_query(&lake, &sql, times).await?;
         let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
         let (name, seconds) = (question.name, best.as_secs_f64());

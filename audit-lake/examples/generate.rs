@@ -104,7 +104,7 @@ impl Source {
     fn chain_record(&mut self, at: u64, body: RecordBody) -> Result<ChainedRecord, Error> {
         let at = Timestamp(i64::try_from(at)?);
         let (source, seq) = (self.name.clone(), self.chain.seq + 1);
-        let bytes = Record { source, seq, at, body }.to_bytes_apart(rand::random());
+        let bytes = Record { source, seq, at, body }.to_detachable_bytes(rand::random());
         let (seq, chain) = self.chain.append(&bytes);
         Ok(ChainedRecord { seq, bytes, chain })
     }

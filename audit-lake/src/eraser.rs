@@ -140,13 +140,15 @@ impl Eraser {
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    if !self.filter.matches(&record) || record.without_quotes() == record {
+                    if !self.filter.matches(&record) || record.without_detachable() == record {
                         continue;
                     }
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.counts.approvals += u64::from(waited);
-                    if detachable::bare(bytes).is_some() && listed.file.schema == columns::VERSION {
+                    if detachable::strip_detachable(bytes).is_some()
+                        && listed.file.schema == columns::VERSION
+                    {
                         self.counts.erasable += 1;
                         self.first_derived.get_or_insert(index);
                     } else {
@@ -165,7 +167,7 @@ impl Eraser {
         for part in derived::initial_open_records(directory, key.public())? {
             for row in decode_rows(&part) {
                 let StoredRecordRow { bytes, record, .. } = row?;
-                if self.filter.matches(&record) && detachable::bare(bytes).is_some() {
+                if self.filter.matches(&record) && detachable::strip_detachable(bytes).is_some() {
                     self.counts.erasable += 1;
                     self.first_derived = Some(0);
                 }
@@ -219,8 +221,9 @@ impl Eraser {
 fn erase_from_batch(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<StoredRecordRow<'_>, StoreError>| {
         let StoredRecordRow { index, bytes, chain, received_at, record } = row?;
-        let row = match detachable::bare(bytes).filter(|_| order.covers(index, &record)) {
-            Some(bare) => RecordRow::new(index, &record.without_quotes(), bare.to_vec(), chain),
+        let row = match detachable::strip_detachable(bytes).filter(|_| order.covers(index, &record))
+        {
+            Some(bare) => RecordRow::new(index, &record.without_detachable(), bare.to_vec(), chain),
             None => RecordRow::new(index, &record, bytes.to_vec(), chain),
         };
         Ok(RecordRow { received_at, ..row })

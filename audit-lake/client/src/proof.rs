@@ -44,7 +44,7 @@ impl RecordProof {
     /// Returns the record's leaf hash.
     #[must_use]
     pub fn leaf_hash(&self) -> MerkleHash {
-        merkle::leaf(&self.record)
+        merkle::leaf_hash(&self.record)
     }
 
     /// Checks the path and the checkpoint's signature.

@@ -268,7 +268,7 @@ impl LakeRecorder {
         body: RecordBody,
     ) -> ChainedRecord {
         let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
-        let bytes = record.to_bytes_apart(rand::random());
+        let bytes = record.to_detachable_bytes(rand::random());
         let (seq, chain) = state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     }

@@ -40,7 +40,7 @@ pub(crate) fn leaf_hash_udf() -> ScalarUDF {
             return Ok(ColumnarValue::Scalar(ScalarValue::Binary(None)));
         };
         let records = as_binary_array(records)?.iter();
-        let leaves: BinaryArray = records.map(|bytes| Some(merkle::leaf(bytes?).0)).collect();
+        let leaves: BinaryArray = records.map(|bytes| Some(merkle::leaf_hash(bytes?).0)).collect();
         Ok(ColumnarValue::Array(Arc::new(leaves)))
     };
     let bytes = DataType::Binary;
@@ -84,8 +84,8 @@ fn ocsf_event_inputs() -> impl Iterator<Item = (&'static str, Expr)> {
     };
     [(ocsf::TIME, millis), (ocsf::BYTES, octet_length(ident(ocsf::TEXT)))]
         .into_iter()
-        .chain(ocsf::whole_columns().map(|name| (name, ident(name))))
-        .chain(ocsf::cut_columns().map(cut))
+        .chain(ocsf::untruncated_columns().map(|name| (name, ident(name))))
+        .chain(ocsf::truncated_columns().map(cut))
 }
 
 fn ocsf_event_udf() -> ScalarUDF {
@@ -98,7 +98,7 @@ fn ocsf_event_udf() -> ScalarUDF {
         let event = |row| {
             let text =
                 |name: &str| Some(columns.get(name).filter(|it| it.is_valid(row))?.value(row));
-            Some(ocsf::event(text).to_string())
+            Some(ocsf::event_from_row(text).to_string())
         };
         let events: StringArray = (0..arrays.first().map_or(0, Array::len)).map(event).collect();
         Ok(ColumnarValue::Array(Arc::new(events)))

@@ -39,11 +39,11 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
     // The default period (the last 30 days) may start after `until`, which would give a misleading
     // empty result.
     let is_said = |name: &str| pairs.iter().any(|(said, _)| *said == name);
-    if is_said("until") && !is_said("since") && question.sql(&pairs).is_ok() {
+    if is_said("until") && !is_said("since") && question.render_sql(&pairs).is_ok() {
         pairs.push(("since", EVER));
     }
-    let query = question.sql(&pairs).map_err(usage)?;
-    let Some(limit) = question.limit(&pairs) else {
+    let query = question.render_sql(&pairs).map_err(usage)?;
+    let Some(limit) = question.row_limit(&pairs) else {
         return Ok(PreparedQuestion {
             question,
             query_with_extra_row: query.clone(),
@@ -53,7 +53,7 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
     };
     let more = limit.saturating_add(1).to_string();
     pairs.push((LIMIT, &more));
-    let one_more = question.sql(&pairs).map_err(usage)?;
+    let one_more = question.render_sql(&pairs).map_err(usage)?;
     Ok(PreparedQuestion {
         question,
         query,
@@ -89,7 +89,7 @@ pub(super) fn list(format: OutputFormat) {
 
 fn question_json(number: usize, question: &AuditQuestion) -> Value {
     let AuditQuestion { name, group, title, parameters, .. } = question;
-    let parameter = |one: &QuestionParameter| json!({ "name": one.name, "default": one.default, "needed": one.is_needed });
+    let parameter = |one: &QuestionParameter| json!({ "name": one.name, "default": one.default, "needed": one.is_required });
     let parameters: Vec<Value> = parameters.iter().map(parameter).collect();
     json!({ "number": number, "name": name, "group": group, "question": title, "parameters": parameters })
 }
@@ -125,7 +125,7 @@ fn format_question_list() -> String {
 fn format_parameters(parameters: &[QuestionParameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
     let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) =
-        own.partition(|one| one.is_needed);
+        own.partition(|one| one.is_required);
     let mut words: Vec<String> = needed.iter().map(|one| format!("{}=…", one.name)).collect();
     let other = |one: &&QuestionParameter| match one.default {
         "" => one.name.to_owned(),
@@ -163,7 +163,7 @@ mod tests {
     fn until_without_since_has_no_lower_time_bound() {
         let has_until = |one: &&AuditQuestion| one.parameters.iter().any(|it| it.name == "until");
         for question in QUESTIONS.iter().filter(has_until) {
-            let needed = question.parameters.iter().filter(|one| one.is_needed);
+            let needed = question.parameters.iter().filter(|one| one.is_required);
             let needed = needed.map(|one| format!("{}=x", one.name));
             let values: Vec<String> = needed.chain(["until=2026-01-01".to_owned()]).collect();
             let query = prepare_question(question.name, &values).expect("a question").query;

@@ -57,15 +57,15 @@ pub struct LoginRole {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerRoles {
     /// The database that the roles were read from.
-    pub place: ServerDatabase,
+    pub target: ServerDatabase,
     /// The role that the edge logs in with.
-    pub own: String,
+    pub main_login: String,
     /// The restricted role and the writer role, if the edge also logs in with them.
-    pub limited: Vec<String>,
+    pub limited_roles: Vec<String>,
     /// All roles that can log in, or the first [`LOGIN_ROLES_MAX`].
     pub roles: Vec<LoginRole>,
     /// The number of roles omitted from `roles`.
-    pub left_out: u64,
+    pub omitted_count: u64,
 }
 
 impl fmt::Display for ServerSessions {
@@ -81,8 +81,8 @@ impl fmt::Display for ServerSessions {
 
 impl fmt::Display for ServerRoles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = self.roles.len() as u64 + self.left_out;
+        let count = self.roles.len() as u64 + self.omitted_count;
         let names: Vec<&str> = self.roles.iter().map(|role| role.name.as_str()).collect();
-        write!(f, "{count} roles can log in at {}: {}", self.place.server, names.join(","))
+        write!(f, "{count} roles can log in at {}: {}", self.target.server, names.join(","))
     }
 }

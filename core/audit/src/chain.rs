@@ -127,7 +127,7 @@ impl ChainState {
     /// Appends `bytes` as the next record. Returns its sequence number and chain hash.
     pub fn append(&mut self, bytes: &[u8]) -> (u64, ChainHash) {
         self.seq = self.seq.saturating_add(1);
-        self.chain = self.chain.next(detachable::hashed(bytes));
+        self.chain = self.chain.next(detachable::hashed_part(bytes));
         (self.seq, self.chain)
     }
 
@@ -137,8 +137,8 @@ impl ChainState {
         if record.seq != expected {
             return Err(ChainError::Hole { expected, found: record.seq });
         }
-        let chain = self.chain.next(detachable::hashed(record.bytes));
-        if chain != record.chain || !detachable::holds(record.bytes) {
+        let chain = self.chain.next(detachable::hashed_part(record.bytes));
+        if chain != record.chain || !detachable::matches_digest(record.bytes) {
             return Err(ChainError::Broken {
                 seq: record.seq,
                 expected: chain,
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_accepts_what_was_appended_and_nothing_else() {
+    fn chain_accepts_appended_records_and_rejects_gaps_and_tampering() {
         let mut source = ChainState::default();
         let mut lake = ChainState::default();
         for bytes in [b"one".as_slice(), b"two", b"three"] {

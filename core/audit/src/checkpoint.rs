@@ -98,7 +98,7 @@ impl SignableContent for Checkpoint {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
-        if reader.bytes(CONTEXT.len(), "checkpoint")? != CONTEXT {
+        if reader.read_bytes(CONTEXT.len(), "checkpoint")? != CONTEXT {
             return Err(DecodeError::Tag { what: "checkpoint", tag: 0 });
         }
         let checkpoint = Self {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_do_not_verify() {
+    fn checkpoint_verification_fails_with_another_key() {
         let key = SigningKey::from_seed(&[5; 32]).expect("seed");
         let other = SigningKey::from_seed(&[6; 32]).expect("seed");
         let mut signed = checkpoint().sign(&key);

@@ -65,21 +65,28 @@ impl<'a> CanonicalReader<'a> {
     }
 
     /// Reads exactly `count` bytes.
-    pub fn bytes(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], DecodeError> {
+    pub fn read_bytes(
+        &mut self,
+        count: usize,
+        what: &'static str,
+    ) -> Result<&'a [u8], DecodeError> {
         let (head, rest) = self.rest.split_at_checked(count).ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(head)
     }
 
     /// Reads one byte.
-    pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
+    pub fn read_byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let (first, rest) = self.rest.split_first().ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(*first)
     }
 
     /// Reads a fixed-size array.
-    pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
+    pub fn read_array<const N: usize>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<[u8; N], DecodeError> {
         let (head, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(*head)
@@ -87,10 +94,10 @@ impl<'a> CanonicalReader<'a> {
 
     /// Reads a varint: seven bits per byte, least significant first. Only the shortest form is
     /// accepted.
-    pub fn number(&mut self) -> Result<u64, DecodeError> {
+    pub fn read_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
-            let byte = self.byte("number")?;
+            let byte = self.read_byte("number")?;
             let bits = u64::from(byte & 0x7f);
             if shift == 63 && bits > 1 {
                 return Err(DecodeError::Number);
@@ -105,14 +112,14 @@ impl<'a> CanonicalReader<'a> {
     }
 
     /// Reads a length-prefixed byte string.
-    pub fn blob(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
-        let length = usize::try_from(self.number()?).map_err(|_| DecodeError::Number)?;
-        self.bytes(length, what)
+    pub fn read_blob(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
+        let length = usize::try_from(self.read_varint()?).map_err(|_| DecodeError::Number)?;
+        self.read_bytes(length, what)
     }
 
     /// Reads a length-prefixed UTF-8 string.
-    pub fn text(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
-        std::str::from_utf8(self.blob(what)?).map_err(|_| DecodeError::Text)
+    pub fn read_str(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
+        std::str::from_utf8(self.read_blob(what)?).map_err(|_| DecodeError::Text)
     }
 
     /// Returns the unread bytes.
@@ -136,7 +143,7 @@ pub trait CanonicalCodec: Sized {
 }
 
 /// Appends a varint in its shortest form.
-pub fn put_number(mut value: u64, out: &mut Vec<u8>) {
+pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value & 0x7f) as u8 | 0x80);
         value >>= 7;
@@ -146,25 +153,25 @@ pub fn put_number(mut value: u64, out: &mut Vec<u8>) {
 
 /// Appends a length-prefixed byte string.
 pub fn put_blob(bytes: &[u8], out: &mut Vec<u8>) {
-    put_number(bytes.len() as u64, out);
+    put_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
 }
 
 impl CanonicalCodec for u64 {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(*self, out);
+        put_varint(*self, out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.number()
+        reader.read_varint()
     }
 }
 
 impl CanonicalCodec for u32 {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(u64::from(*self), out);
+        put_varint(u64::from(*self), out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        u32::try_from(reader.number()?).map_err(|_| DecodeError::Number)
+        u32::try_from(reader.read_varint()?).map_err(|_| DecodeError::Number)
     }
 }
 
@@ -173,7 +180,7 @@ impl CanonicalCodec for bool {
         out.push(u8::from(*self));
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        match reader.byte("flag")? {
+        match reader.read_byte("flag")? {
             0 => Ok(false),
             1 => Ok(true),
             tag => Err(DecodeError::Tag { what: "flag", tag: u64::from(tag) }),
@@ -186,7 +193,7 @@ impl CanonicalCodec for String {
         put_blob(self.as_bytes(), out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.text("text").map(str::to_owned)
+        reader.read_str("text").map(str::to_owned)
     }
 }
 
@@ -195,7 +202,7 @@ impl CanonicalCodec for Vec<u8> {
         put_blob(self, out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.blob("bytes").map(<[u8]>::to_vec)
+        reader.read_blob("bytes").map(<[u8]>::to_vec)
     }
 }
 
@@ -204,7 +211,7 @@ impl CanonicalCodec for [u8; 32] {
         out.extend_from_slice(self);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.array("hash")
+        reader.read_array("hash")
     }
 }
 
@@ -213,16 +220,16 @@ impl CanonicalCodec for Timestamp {
         out.extend_from_slice(&self.0.to_be_bytes());
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.array("time").map(|bytes| Self(i64::from_be_bytes(bytes)))
+        reader.read_array("time").map(|bytes| Self(i64::from_be_bytes(bytes)))
     }
 }
 
 impl CanonicalCodec for Epoch {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(self.0, out);
+        put_varint(self.0, out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        reader.number().map(Self)
+        reader.read_varint().map(Self)
     }
 }
 
@@ -240,7 +247,7 @@ impl<T: CanonicalCodec> CanonicalCodec for Option<T> {
 
 /// Appends a count and every item.
 pub fn put_list<T: CanonicalCodec>(items: &[T], out: &mut Vec<u8>) {
-    put_number(items.len() as u64, out);
+    put_varint(items.len() as u64, out);
     items.iter().for_each(|item| item.put(out));
 }
 
@@ -248,7 +255,7 @@ pub fn put_list<T: CanonicalCodec>(items: &[T], out: &mut Vec<u8>) {
 pub fn take_list<T: CanonicalCodec>(
     reader: &mut CanonicalReader<'_>,
 ) -> Result<Vec<T>, DecodeError> {
-    let count = reader.number()?;
+    let count = reader.read_varint()?;
     // Every item takes at least one byte. Reject a count larger than the remaining input before
     // allocating for it.
     let left = reader.rest.len() as u64;
@@ -265,7 +272,7 @@ macro_rules! wire_text {
                 put_blob(self.to_string().as_bytes(), out);
             }
             fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-                let text = reader.text("identifier")?;
+                let text = reader.read_str("identifier")?;
                 <$name>::from_str(text).map_err(|_| DecodeError::Identifier(text.to_owned()))
             }
         }
@@ -329,7 +336,7 @@ macro_rules! wire_enum {
             fn take(
                 reader: &mut $crate::codec::CanonicalReader<'_>,
             ) -> Result<Self, $crate::codec::DecodeError> {
-                match reader.byte($what)? {
+                match reader.read_byte($what)? {
                     $( $tag => Ok(Self::$variant), )*
                     tag => Err($crate::codec::DecodeError::Tag { what: $what, tag: u64::from(tag) }),
                 }

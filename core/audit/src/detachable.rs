@@ -29,7 +29,7 @@ pub type Salt = [u8; SALT_BYTES];
 
 /// Returns the offset at which the hashed part ends, or `None` if this is not a well-formed version
 /// 4 record.
-fn end(bytes: &[u8]) -> Option<usize> {
+fn hashed_part_end(bytes: &[u8]) -> Option<usize> {
     let (&APART_VERSION, rest) = bytes.split_first()? else { return None };
     let length = usize::try_from(u32::from_be_bytes(*rest.first_chunk()?)).ok()?;
     let end = length.checked_add(HEAD_BYTES)?;
@@ -39,39 +39,39 @@ fn end(bytes: &[u8]) -> Option<usize> {
 /// Returns the part of a record that the hash chain and the Merkle tree cover: everything except
 /// the detachable section.
 #[must_use]
-pub fn hashed(bytes: &[u8]) -> &[u8] {
-    end(bytes).and_then(|end| bytes.get(..end)).unwrap_or(bytes)
+pub fn hashed_part(bytes: &[u8]) -> &[u8] {
+    hashed_part_end(bytes).and_then(|end| bytes.get(..end)).unwrap_or(bytes)
 }
 
 /// Returns the record without its detachable section, or `None` if it has none. The result has the
 /// same chain hash and Merkle leaf.
 #[must_use]
-pub fn bare(bytes: &[u8]) -> Option<&[u8]> {
-    let hashed = hashed(bytes);
+pub fn strip_detachable(bytes: &[u8]) -> Option<&[u8]> {
+    let hashed = hashed_part(bytes);
     (hashed.len() < bytes.len()).then_some(hashed)
 }
 
 /// Returns true if the record's detachable section was removed.
 #[must_use]
-pub fn is_bare(bytes: &[u8]) -> bool {
-    end(bytes) == Some(bytes.len())
+pub fn is_stripped(bytes: &[u8]) -> bool {
+    hashed_part_end(bytes) == Some(bytes.len())
 }
 
 /// Returns true if the detachable section is absent or matches the digest in the record.
-pub(crate) fn holds(bytes: &[u8]) -> bool {
-    let Some(beside) = end(bytes).and_then(|end| bytes.get(end..)) else { return true };
-    beside.is_empty() || hashed(bytes).last_chunk() == Some(&sha256(&[beside]))
+pub(crate) fn matches_digest(bytes: &[u8]) -> bool {
+    let Some(beside) = hashed_part_end(bytes).and_then(|end| bytes.get(end..)) else { return true };
+    beside.is_empty() || hashed_part(bytes).last_chunk() == Some(&sha256(&[beside]))
 }
 
 /// Decodes a version 4 record.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
-    let end = end(bytes).ok_or(DecodeError::Truncated("record"))?;
+    let end = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
     let (inside, beside) = bytes.split_at_checked(end).ok_or(DecodeError::Truncated("record"))?;
     let inside = inside.get(HEAD_BYTES..).unwrap_or_default();
     let inside = inside.len().checked_sub(DIGEST_BYTES).and_then(|end| inside.get(..end));
     let inside = inside.filter(|inside| inside.first() != Some(&APART_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
-    let quotes = DetachableContent::of(&record)
+    let quotes = DetachableContent::from_record(&record)
         .ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
     if !quotes.is_empty() {
         return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
@@ -79,15 +79,15 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     if beside.is_empty() {
         return Ok(record);
     }
-    if !holds(bytes) {
+    if !matches_digest(bytes) {
         return Err(DecodeError::Apart("does not match the digest of its SQL and values"));
     }
     let mut reader = CanonicalReader::new(beside);
-    reader.array::<SALT_BYTES>("salt")?;
-    let quotes = DetachableContent::take(&mut reader)?;
+    reader.read_array::<SALT_BYTES>("salt")?;
+    let quotes = DetachableContent::decode_content(&mut reader)?;
     reader.finish()?;
     // Each value has exactly one encoding.
-    if quotes.is_empty() || !quotes.put_into(&mut record) {
+    if quotes.is_empty() || !quotes.restore_into(&mut record) {
         return Err(DecodeError::Apart("has the SQL and values of another record"));
     }
     Ok(record)
@@ -104,7 +104,7 @@ struct DetachableContent {
 
 impl DetachableContent {
     /// Copies the detachable content from `record`. Returns `None` for record kinds that have none.
-    fn of(record: &Record) -> Option<Self> {
+    fn from_record(record: &Record) -> Option<Self> {
         match &record.body {
             RecordBody::Intent(intent) => Some(Self {
                 text: intent.profile.text.clone(),
@@ -127,25 +127,25 @@ impl DetachableContent {
     }
 
     /// Returns the placeholders that replace this content in the hashed part.
-    fn left(&self) -> Self {
+    fn placeholders(&self) -> Self {
         Self {
             text: TextValue::Redacted,
             details: vec![String::new(); self.details.len()],
-            binds: without_values(&self.binds),
+            binds: redact_binds(&self.binds),
         }
     }
 
     /// Restores this content into a record that has only placeholders. Returns false if it does not
     /// belong to that record.
-    fn put_into(self, record: &mut Record) -> bool {
-        if Self::of(record) != Some(self.left()) {
+    fn restore_into(self, record: &mut Record) -> bool {
+        if Self::from_record(record) != Some(self.placeholders()) {
             return false;
         }
-        self.set(record);
+        self.overwrite_in(record);
         true
     }
 
-    fn set(self, record: &mut Record) {
+    fn overwrite_in(self, record: &mut Record) {
         let Self { text, details, binds } = self;
         match &mut record.body {
             RecordBody::Intent(intent) => {
@@ -158,14 +158,14 @@ impl DetachableContent {
         }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_content(&self, out: &mut Vec<u8>) {
         let Self { text, details, binds } = self;
         text.put(out);
         details.put(out);
         binds.put(out);
     }
 
-    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+    fn decode_content(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             text: CanonicalCodec::take(reader)?,
             details: CanonicalCodec::take(reader)?,
@@ -174,7 +174,7 @@ impl DetachableContent {
     }
 }
 
-fn without_values(binds: &BindValues) -> BindValues {
+fn redact_binds(binds: &BindValues) -> BindValues {
     match binds {
         BindValues::None => BindValues::None,
         BindValues::Clear(values) => {
@@ -188,41 +188,42 @@ fn without_values(binds: &BindValues) -> BindValues {
 impl Record {
     /// Returns a copy of the record without its SQL, bind values and opaque details.
     #[must_use]
-    pub fn without_quotes(&self) -> Self {
+    pub fn without_detachable(&self) -> Self {
         let mut record = self.clone();
-        let left = DetachableContent::of(self).map(|quotes| quotes.left());
-        left.into_iter().for_each(|left| left.set(&mut record));
+        let left = DetachableContent::from_record(self).map(|quotes| quotes.placeholders());
+        left.into_iter().for_each(|left| left.overwrite_in(&mut record));
         record
     }
 
     /// Returns the canonical bytes, with SQL and values in a detachable section. A record that has
     /// neither is encoded in its earlier version.
     #[must_use]
-    pub fn to_bytes_apart(&self, salt: Salt) -> Vec<u8> {
-        let Some(quotes) = DetachableContent::of(self).filter(|quotes| !quotes.is_empty()) else {
+    pub fn to_detachable_bytes(&self, salt: Salt) -> Vec<u8> {
+        let Some(quotes) = DetachableContent::from_record(self).filter(|quotes| !quotes.is_empty())
+        else {
             return self.to_bytes();
         };
         let mut beside = salt.to_vec();
-        quotes.put(&mut beside);
+        quotes.encode_content(&mut beside);
         let mut out = Vec::with_capacity(512);
-        let whole = begin(&mut out);
-        self.without_quotes().encode(&mut out);
-        close(whole, &mut out);
+        let whole = begin_record(&mut out);
+        self.without_detachable().encode(&mut out);
+        patch_hashed_length(whole, &mut out);
         out.extend_from_slice(&sha256(&[&beside]));
         out.extend_from_slice(&beside);
         out
     }
 }
 
-/// Starts a version 4 record in `out` and returns its offset. Call [`close`] just before appending
+/// Starts a version 4 record in `out` and returns its offset. Call [`patch_hashed_length`] just before appending
 /// the digest.
-pub(crate) fn begin(out: &mut Vec<u8>) -> usize {
+pub(crate) fn begin_record(out: &mut Vec<u8>) -> usize {
     let at = out.len();
     out.extend_from_slice(&[APART_VERSION, 0, 0, 0, 0]);
     at
 }
 
-pub(crate) fn close(begun: usize, out: &mut [u8]) {
+pub(crate) fn patch_hashed_length(begun: usize, out: &mut [u8]) {
     let length = u32::try_from(out.len() - begun - HEAD_BYTES + DIGEST_BYTES).unwrap_or(u32::MAX);
     if let Some(place) = out.get_mut(begun + 1..begun + HEAD_BYTES) {
         place.copy_from_slice(&length.to_be_bytes());
@@ -235,36 +236,36 @@ mod tests {
 
     use super::*;
     use crate::chain::{ChainState, ChainedRecordRef};
-    use crate::fixtures::record;
+    use crate::fixtures::arb_record;
     use crate::merkle;
 
     proptest! {
         #[test]
-        fn what_is_left_out_changes_no_proof(record in record(), salt in any::<Salt>()) {
-            let bytes = record.to_bytes_apart(salt);
+        fn stripping_the_detachable_section_keeps_chain_hash_and_merkle_leaf(record in arb_record(), salt in any::<Salt>()) {
+            let bytes = record.to_detachable_bytes(salt);
             prop_assert_eq!(Record::decode(&bytes), Ok(record.clone()));
-            let left = record.without_quotes();
-            let Some(bare) = bare(&bytes) else {
+            let left = record.without_detachable();
+            let Some(bare) = strip_detachable(&bytes) else {
                 prop_assert_eq!(&bytes, &record.to_bytes());
                 return Ok(());
             };
-            prop_assert!(is_bare(bare) && !is_bare(&bytes));
+            prop_assert!(is_stripped(bare) && !is_stripped(&bytes));
             prop_assert_eq!(Record::decode(bare), Ok(left));
-            prop_assert_eq!(merkle::leaf(bare), merkle::leaf(&bytes));
+            prop_assert_eq!(merkle::leaf_hash(bare), merkle::leaf_hash(&bytes));
             let (seq, chain) = ChainState::default().append(&bytes);
             for bytes in [bare, &bytes] {
                 let framed = ChainedRecordRef { seq, bytes, chain };
                 prop_assert!(ChainState::default().accept(framed).is_ok());
             }
-            let again = record.to_bytes_apart(salt.map(|byte| byte ^ 1));
-            prop_assert_ne!(merkle::leaf(&again), merkle::leaf(&bytes), "the digest has the salt in it");
+            let again = record.to_detachable_bytes(salt.map(|byte| byte ^ 1));
+            prop_assert_ne!(merkle::leaf_hash(&again), merkle::leaf_hash(&bytes), "the digest has the salt in it");
         }
 
         #[test]
-        fn no_other_text_fits(
-            record in record(), salt in any::<Salt>(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
+        fn a_flipped_bit_or_trailing_byte_in_a_detachable_record_is_rejected(
+            record in arb_record(), salt in any::<Salt>(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
         ) {
-            let bytes = record.to_bytes_apart(salt);
+            let bytes = record.to_detachable_bytes(salt);
             let (seq, chain) = ChainState::default().append(&bytes);
             let mut flipped = bytes.clone();
             let at = place.index(bytes.len());
@@ -272,7 +273,7 @@ mod tests {
             let altered = ChainedRecordRef { seq, bytes: &flipped, chain };
             prop_assert!(ChainState::default().accept(altered).is_err(), "byte {}", at);
             if is_version_4(&bytes) && is_version_4(&flipped) {
-                prop_assert!(Record::decode(&flipped).is_err() || at < hashed(&bytes).len());
+                prop_assert!(Record::decode(&flipped).is_err() || at < hashed_part(&bytes).len());
             }
             let mut longer = bytes.clone();
             longer.push(0);

@@ -4,7 +4,7 @@ use writ_model::Timestamp;
 
 use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 use crate::codec::{
-    CanonicalCodec, CanonicalReader, DecodeError, RECORD_BYTES_MAX, put_blob, put_list, put_number,
+    CanonicalCodec, CanonicalReader, DecodeError, RECORD_BYTES_MAX, put_blob, put_list, put_varint,
     take_list, wire_enum, wire_lists, wire_struct,
 };
 use crate::detachable;
@@ -61,7 +61,13 @@ wire_struct!(LoginRole { name, superuser, valid_until });
 
 impl CanonicalCodec for ServerRoles {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { place, own, limited, roles, left_out } = self;
+        let Self {
+            target: place,
+            main_login: own,
+            limited_roles: limited,
+            roles,
+            omitted_count: left_out,
+        } = self;
         place.put(out);
         own.put(out);
         roles.put(out);
@@ -72,18 +78,18 @@ impl CanonicalCodec for ServerRoles {
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            place: CanonicalCodec::take(reader)?,
-            own: CanonicalCodec::take(reader)?,
+            target: CanonicalCodec::take(reader)?,
+            main_login: CanonicalCodec::take(reader)?,
             roles: CanonicalCodec::take(reader)?,
-            left_out: CanonicalCodec::take(reader)?,
-            limited: Vec::new(),
+            omitted_count: CanonicalCodec::take(reader)?,
+            limited_roles: Vec::new(),
         })
     }
 }
 
 impl SessionProfile {
     /// Appends the fields that every version has.
-    fn put_common(&self, out: &mut Vec<u8>) {
+    fn encode_common_fields(&self, out: &mut Vec<u8>) {
         let Self {
             session,
             principal,
@@ -105,7 +111,7 @@ impl SessionProfile {
         database_role.put(out);
     }
 
-    fn take_common(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+    fn decode_common_fields(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             session: CanonicalCodec::take(reader)?,
             principal: CanonicalCodec::take(reader)?,
@@ -123,11 +129,11 @@ impl SessionProfile {
 /// The encoding inside an intent, where a length prefix ends the profile.
 impl CanonicalCodec for SessionProfile {
     fn put(&self, out: &mut Vec<u8>) {
-        self.put_common(out);
+        self.encode_common_fields(out);
         self.delegation.iter().for_each(|delegation| delegation.put(out));
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        let common = Self::take_common(reader)?;
+        let common = Self::decode_common_fields(reader)?;
         let delegation = (!reader.rest().is_empty()).then(|| CanonicalCodec::take(reader));
         Ok(Self { delegation: delegation.transpose()?, ..common })
     }
@@ -136,7 +142,7 @@ impl CanonicalCodec for SessionProfile {
 impl CanonicalCodec for SessionOpened {
     fn put(&self, out: &mut Vec<u8>) {
         let Self { session, authentication, tls, epoch, controls } = self;
-        session.put_common(out);
+        session.encode_common_fields(out);
         authentication.put(out);
         tls.put(out);
         epoch.put(out);
@@ -151,7 +157,7 @@ impl CanonicalCodec for SessionOpened {
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             controls: None,
-            session: SessionProfile::take_common(reader)?,
+            session: SessionProfile::decode_common_fields(reader)?,
             authentication: CanonicalCodec::take(reader)?,
             tls: CanonicalCodec::take(reader)?,
             epoch: CanonicalCodec::take(reader)?,
@@ -182,7 +188,7 @@ impl CanonicalCodec for TextValue {
         }
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        match reader.byte("text value")? {
+        match reader.read_byte("text value")? {
             CLEAR => CanonicalCodec::take(reader).map(Self::Clear),
             2 => Ok(Self::Redacted),
             3 => CanonicalCodec::take(reader).map(Self::Sealed),
@@ -210,7 +216,7 @@ impl CanonicalCodec for BindValue {
         }
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        match reader.byte("bind value")? {
+        match reader.read_byte("bind value")? {
             1 => Ok(Self::Null),
             2 => CanonicalCodec::take(reader).map(Self::Text),
             3 => CanonicalCodec::take(reader).map(Self::Binary),
@@ -238,7 +244,7 @@ impl CanonicalCodec for BindValues {
         }
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        match reader.byte("bind values")? {
+        match reader.read_byte("bind values")? {
             1 => Ok(Self::None),
             2 => take_list(reader).map(Self::Clear),
             3 => CanonicalCodec::take(reader).map(Self::Redacted),
@@ -249,11 +255,11 @@ impl CanonicalCodec for BindValues {
 }
 
 /// Decodes a length-prefixed value, which must use all of its bytes.
-fn take_framed<T: CanonicalCodec>(
+fn decode_length_prefixed<T: CanonicalCodec>(
     reader: &mut CanonicalReader<'_>,
     what: &'static str,
 ) -> Result<T, DecodeError> {
-    let mut inner = CanonicalReader::new(reader.blob(what)?);
+    let mut inner = CanonicalReader::new(reader.read_blob(what)?);
     let value = T::take(&mut inner)?;
     inner.finish()?;
     Ok(value)
@@ -280,8 +286,8 @@ impl CanonicalCodec for Intent {
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             statement: CanonicalCodec::take(reader)?,
-            session: take_framed(reader, "session")?,
-            profile: take_framed(reader, "statement")?,
+            session: decode_length_prefixed(reader, "session")?,
+            profile: decode_length_prefixed(reader, "statement")?,
             protocol: CanonicalCodec::take(reader)?,
             effect: CanonicalCodec::take(reader)?,
             approval: CanonicalCodec::take(reader)?,
@@ -320,7 +326,7 @@ pub(crate) fn put_header(
     out.push(version);
     out.push(kind);
     put_blob(source.as_bytes(), out);
-    put_number(seq, out);
+    put_varint(seq, out);
     at.put(out);
 }
 
@@ -367,18 +373,18 @@ impl Record {
             return Err(DecodeError::TooLarge(bytes.len()));
         }
         let mut reader = CanonicalReader::new(bytes);
-        let version = reader.byte("version")?;
+        let version = reader.read_byte("version")?;
         if !(1..=RECORD_VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
         if version == APART_VERSION {
             return detachable::decode(bytes);
         }
-        let kind = reader.byte("record kind")?;
+        let kind = reader.read_byte("record kind")?;
         let source = String::take(&mut reader)?;
-        let seq = reader.number()?;
+        let seq = reader.read_varint()?;
         let at = Timestamp::take(&mut reader)?;
-        let mut body = take_body(kind, &mut reader)?;
+        let mut body = decode_body(kind, &mut reader)?;
         // The version says whether the optional last field is present.
         match (&mut body, version) {
             (RecordBody::Intent(intent), FACTS_VERSION | DELEGATED_INPUTS_VERSION) => {
@@ -392,7 +398,7 @@ impl Record {
                 opened.session.delegation = CanonicalCodec::take(&mut reader)?;
             }
             (RecordBody::ServerRoles(list), LIMITED_ROLES_VERSION) => {
-                list.limited = CanonicalCodec::take(&mut reader)?;
+                list.limited_roles = CanonicalCodec::take(&mut reader)?;
             }
             _ => {}
         }
@@ -405,7 +411,7 @@ impl Record {
     }
 }
 
-fn take_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody, DecodeError> {
+fn decode_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody, DecodeError> {
     match kind {
         tag::SOURCE_STARTED => CanonicalCodec::take(reader).map(RecordBody::SourceStarted),
         tag::GAP => CanonicalCodec::take(reader).map(RecordBody::Gap),

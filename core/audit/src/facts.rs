@@ -194,9 +194,10 @@ impl RecordedFacts {
     /// Converts the facts back to the form that policy evaluates. Returns `None` if they contain an
     /// opaque reason that this version does not know.
     #[must_use]
-    pub fn found(&self) -> Option<StatementFacts> {
-        let uses =
-            |relations: &[RelationFacts]| relations.iter().map(RelationFacts::used).collect();
+    pub fn to_statement_facts(&self) -> Option<StatementFacts> {
+        let uses = |relations: &[RelationFacts]| {
+            relations.iter().map(RelationFacts::to_relation_use).collect()
+        };
         let opaque = self.opaque.iter().map(|part| OpaqueReason::named(&part.reason, &part.detail));
         Some(StatementFacts {
             kinds: self.kinds.iter().copied().collect(),
@@ -220,8 +221,8 @@ impl RecordedFacts {
     }
 
     /// Returns every tagged column that is used, once for each of its tags.
-    pub fn sensitive(&self) -> impl Iterator<Item = (ColumnRef, &Tag)> {
-        self.reads.iter().chain(&self.writes).flat_map(RelationFacts::sensitive)
+    pub fn tagged_columns(&self) -> impl Iterator<Item = (ColumnRef, &Tag)> {
+        self.reads.iter().chain(&self.writes).flat_map(RelationFacts::tagged_columns)
     }
 
     /// Returns the digest by which records refer to these facts.
@@ -245,7 +246,7 @@ impl RelationFacts {
         }
     }
 
-    fn sensitive(&self) -> impl Iterator<Item = (ColumnRef, &Tag)> {
+    fn tagged_columns(&self) -> impl Iterator<Item = (ColumnRef, &Tag)> {
         let columns = self.columns.iter();
         let all = columns.flat_map(|column| column.tags.iter().map(move |tag| (column, tag)));
         all.map(|(column, tag)| {
@@ -254,7 +255,7 @@ impl RelationFacts {
         })
     }
 
-    fn used(&self) -> RelationUse {
+    fn to_relation_use(&self) -> RelationUse {
         let Self { schema, relation, columns, through_view } = self;
         RelationUse {
             oid: 0,
@@ -301,14 +302,14 @@ impl EncodedInputs {
         self.digest
     }
 
-    /// Returns the period last passed to [`EncodedInputs::note_written`], or 0 if there is none.
+    /// Returns the period last passed to [`EncodedInputs::mark_written`], or 0 if there is none.
     #[must_use]
-    pub fn written_in(&self) -> u64 {
+    pub fn written_period(&self) -> u64 {
         self.written_in.load(Ordering::Relaxed)
     }
 
     /// Notes that the source wrote the facts in `period`, so that its intents may refer to them.
-    pub fn note_written(&self, period: u64) {
+    pub fn mark_written(&self, period: u64) {
         self.written_in.store(period, Ordering::Relaxed);
     }
 

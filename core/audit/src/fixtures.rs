@@ -126,10 +126,16 @@ pub(crate) fn server_roles(names: Vec<String>) -> ServerRoles {
         LoginRole { superuser: name.is_empty(), name, valid_until }
     };
     let roles = names.into_iter().map(role).collect();
-    ServerRoles { place: server(), own: "writ".into(), limited: Vec::new(), roles, left_out: 0 }
+    ServerRoles {
+        target: server(),
+        main_login: "writ".into(),
+        limited_roles: Vec::new(),
+        roles,
+        omitted_count: 0,
+    }
 }
 
-fn text_value() -> impl Strategy<Value = TextValue> {
+fn arb_text_value() -> impl Strategy<Value = TextValue> {
     prop_oneof![
         ".*".prop_map(TextValue::Clear),
         Just(TextValue::Redacted),
@@ -139,7 +145,7 @@ fn text_value() -> impl Strategy<Value = TextValue> {
     ]
 }
 
-fn bind_values() -> impl Strategy<Value = BindValues> {
+fn arb_bind_values() -> impl Strategy<Value = BindValues> {
     let value = prop_oneof![
         Just(BindValue::Null),
         ".*".prop_map(BindValue::Text),
@@ -153,7 +159,7 @@ fn bind_values() -> impl Strategy<Value = BindValues> {
     ]
 }
 
-fn outcome() -> impl Strategy<Value = Outcome> {
+fn arb_outcome() -> impl Strategy<Value = Outcome> {
     (any::<[u64; 3]>(), proptest::option::of("[0-9A-Z]{5}"), any::<bool>(), ".*").prop_map(
         |([rows, bytes_out, duration_us], sqlstate, cancelled, command_tag)| Outcome {
             statement: "st-1".parse().expect("id"),
@@ -167,7 +173,7 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     )
 }
 
-fn session() -> impl Strategy<Value = SessionProfile> {
+fn arb_session() -> impl Strategy<Value = SessionProfile> {
     any::<Option<[String; 2]>>().prop_map(|terms| {
         let id = "dlg-1".parse().expect("id");
         let delegation =
@@ -176,11 +182,11 @@ fn session() -> impl Strategy<Value = SessionProfile> {
     })
 }
 
-fn body() -> impl Strategy<Value = RecordBody> {
+fn arb_body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
-        (text_value(), bind_values())
+        (arb_text_value(), arb_bind_values())
             .prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
-        (any::<Option<([u8; 32], Option<u64>)>>(), session()).prop_map(|(given, session)| {
+        (any::<Option<([u8; 32], Option<u64>)>>(), arb_session()).prop_map(|(given, session)| {
             let inputs = given.map(|(facts, expected)| inputs(FactsDigest(facts), expected));
             RecordBody::Intent(Intent {
                 inputs,
@@ -194,11 +200,11 @@ fn body() -> impl Strategy<Value = RecordBody> {
         }),
         (proptest::collection::vec(".*", 0..3), proptest::collection::vec(".*", 0..3)).prop_map(
             |(names, limited)| RecordBody::ServerRoles(ServerRoles {
-                limited,
+                limited_roles: limited,
                 ..server_roles(names)
             })
         ),
-        outcome().prop_map(RecordBody::Outcome),
+        arb_outcome().prop_map(RecordBody::Outcome),
         (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(
             SourceStarted { version, environment: "prod".into(), clean }
         )),
@@ -207,7 +213,7 @@ fn body() -> impl Strategy<Value = RecordBody> {
             last,
             reason
         })),
-        session_opened(),
+        arb_session_opened(),
         (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
             let session = "s-1".parse().expect("id");
             RecordBody::SessionClosed(SessionClosed { session, reason, statements, duration_us })
@@ -224,7 +230,7 @@ fn body() -> impl Strategy<Value = RecordBody> {
         (any::<Option<u32>>(), any::<Option<String>>()).prop_map(|(days, legal_hold)| {
             RecordBody::Retention(RetentionRule { days, legal_hold })
         }),
-        (text_value(), bind_values(), any::<[String; 2]>()).prop_map(
+        (arb_text_value(), arb_bind_values(), any::<[String; 2]>()).prop_map(
             |(text, binds, [client_address, application_name])| {
                 RecordBody::Question(LakeQuery {
                     principal: "agent:copilot".parse().expect("id"),
@@ -239,8 +245,8 @@ fn body() -> impl Strategy<Value = RecordBody> {
     ]
 }
 
-pub(crate) fn record() -> impl Strategy<Value = Record> {
-    (".*", any::<u64>(), any::<i64>(), body()).prop_map(|(source, seq, at, body)| Record {
+pub(crate) fn arb_record() -> impl Strategy<Value = Record> {
+    (".*", any::<u64>(), any::<i64>(), arb_body()).prop_map(|(source, seq, at, body)| Record {
         source,
         seq,
         at: Timestamp(at),
@@ -248,8 +254,8 @@ pub(crate) fn record() -> impl Strategy<Value = Record> {
     })
 }
 
-fn session_opened() -> impl Strategy<Value = RecordBody> {
-    (".*", any::<(bool, Option<u64>)>(), session()).prop_map(
+fn arb_session_opened() -> impl Strategy<Value = RecordBody> {
+    (".*", any::<(bool, Option<u64>)>(), arb_session()).prop_map(
         |(authentication, (tls, seconds), session)| {
             RecordBody::SessionOpened(SessionOpened {
                 controls: seconds.map(|it| crate::record::SessionControls {

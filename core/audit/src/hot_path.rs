@@ -8,7 +8,7 @@ use std::sync::Arc;
 use writ_model::{ApprovalId, Epoch, Timestamp};
 
 use crate::chain::sha256;
-use crate::codec::{CanonicalCodec, CanonicalReader, put_blob, put_number};
+use crate::codec::{CanonicalCodec, CanonicalReader, put_blob, put_varint};
 use crate::detachable;
 use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
 use crate::encoding::{CLEAR, put_header, tag};
@@ -28,15 +28,15 @@ pub struct EncodedSession(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedStatement {
     /// The length-prefixed profile without the SQL and opaque details.
-    bare: Arc<[u8]>,
+    stripped: Arc<[u8]>,
     /// The encoded SQL and opaque details.
-    quotes: Arc<[u8]>,
+    detachable: Arc<[u8]>,
     /// True if the SQL is redacted and all details are empty.
-    says_nothing: bool,
+    is_fully_redacted: bool,
 }
 
 /// Encodes a value with a length prefix.
-fn framed(value: &impl CanonicalCodec) -> Arc<[u8]> {
+fn encode_length_prefixed(value: &impl CanonicalCodec) -> Arc<[u8]> {
     let (mut inside, mut out) = (Vec::new(), Vec::new());
     value.put(&mut inside);
     put_blob(&inside, &mut out);
@@ -46,7 +46,7 @@ fn framed(value: &impl CanonicalCodec) -> Arc<[u8]> {
 impl From<&SessionProfile> for EncodedSession {
     fn from(profile: &SessionProfile) -> Self {
         let version = if profile.delegation.is_some() { DELEGATION_VERSION } else { 1 };
-        Self([&[version], &*framed(profile)].concat().into())
+        Self([&[version], &*encode_length_prefixed(profile)].concat().into())
     }
 }
 
@@ -59,7 +59,11 @@ impl From<&StatementProfile> for EncodedStatement {
         text.put(&mut quotes);
         details.put(&mut quotes);
         let says_nothing = text == TextValue::Redacted && details.iter().all(String::is_empty);
-        Self { bare: framed(&bare), quotes: quotes.into(), says_nothing }
+        Self {
+            stripped: encode_length_prefixed(&bare),
+            detachable: quotes.into(),
+            is_fully_redacted: says_nothing,
+        }
     }
 }
 
@@ -68,40 +72,44 @@ impl EncodedStatement {
     /// plaintext. Does not decode the profile, because it runs for every new SQL string.
     #[must_use]
     pub fn with_text(&self, text: &str) -> Option<Self> {
-        let mut reader = CanonicalReader::new(&self.quotes);
-        if reader.byte("text value").ok()? != CLEAR {
+        let mut reader = CanonicalReader::new(&self.detachable);
+        if reader.read_byte("text value").ok()? != CLEAR {
             return None;
         }
-        let length = usize::try_from(reader.number().ok()?).ok()?;
-        reader.bytes(length, "text").ok()?;
+        let length = usize::try_from(reader.read_varint().ok()?).ok()?;
+        reader.read_bytes(length, "text").ok()?;
         let details = reader.rest();
         let mut quotes = Vec::with_capacity(text.len() + details.len() + 16);
         quotes.push(CLEAR);
         put_blob(text.as_bytes(), &mut quotes);
         quotes.extend_from_slice(details);
-        Some(Self { bare: Arc::clone(&self.bare), quotes: quotes.into(), says_nothing: false })
+        Some(Self {
+            stripped: Arc::clone(&self.stripped),
+            detachable: quotes.into(),
+            is_fully_redacted: false,
+        })
     }
 
     /// Returns the same profile with its SQL redacted.
     #[must_use]
     pub fn without_text(&self) -> Option<Self> {
-        self.changed(|profile| profile.text = TextValue::Redacted)
+        self.map_profile(|profile| profile.text = TextValue::Redacted)
     }
 
     /// Returns the profile as `change` leaves it.
     #[must_use]
-    pub fn changed(&self, change: impl FnOnce(&mut StatementProfile)) -> Option<Self> {
-        let mut profile = self.profile()?;
+    pub fn map_profile(&self, change: impl FnOnce(&mut StatementProfile)) -> Option<Self> {
+        let mut profile = self.decode_profile()?;
         change(&mut profile);
         Some(Self::from(&profile))
     }
 
     /// Decodes the complete profile.
     #[must_use]
-    pub fn profile(&self) -> Option<StatementProfile> {
-        let bare = CanonicalReader::new(&self.bare).blob("statement").ok()?;
+    pub fn decode_profile(&self) -> Option<StatementProfile> {
+        let bare = CanonicalReader::new(&self.stripped).read_blob("statement").ok()?;
         let mut profile = StatementProfile::take(&mut CanonicalReader::new(bare)).ok()?;
-        let mut quotes = CanonicalReader::new(&self.quotes);
+        let mut quotes = CanonicalReader::new(&self.detachable);
         profile.text = TextValue::take(&mut quotes).ok()?;
         let details = Vec::<String>::take(&mut quotes).ok()?;
         profile.opaque.iter_mut().zip(details).for_each(|(part, detail)| part.detail = detail);
@@ -113,7 +121,7 @@ impl EncodedStatement {
     #[must_use]
     pub fn keeps_text(&self) -> bool {
         matches!(
-            TextValue::take(&mut CanonicalReader::new(&self.quotes)),
+            TextValue::take(&mut CanonicalReader::new(&self.detachable)),
             Ok(TextValue::Clear(_) | TextValue::Digest { .. })
         )
     }
@@ -121,14 +129,14 @@ impl EncodedStatement {
     /// Returns the SQL, or `None` if the record does not keep it in plaintext.
     #[must_use]
     pub fn clear_text(&self) -> Option<&str> {
-        let mut reader = CanonicalReader::new(&self.quotes);
-        (reader.byte("text value").ok()? == CLEAR).then(|| reader.text("text").ok())?
+        let mut reader = CanonicalReader::new(&self.detachable);
+        (reader.read_byte("text value").ok()? == CLEAR).then(|| reader.read_str("text").ok())?
     }
 
     /// Returns the size in bytes, for cache accounting.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
-        self.bare.len() + self.quotes.len()
+        self.stripped.len() + self.detachable.len()
     }
 }
 
@@ -148,7 +156,7 @@ pub struct RecordHeader<'a> {
 pub enum BindValuesRef<'a> {
     /// No values.
     None,
-    /// Plaintext values: the count, and each value as encoded by [`BindValueRef::put`].
+    /// Plaintext values: the count, and each value as encoded by [`BindValueRef::encode`].
     Clear(u32, &'a [u8]),
     /// Only the number of values is kept.
     Redacted(u32),
@@ -169,7 +177,7 @@ pub enum BindValueRef<'a> {
 
 impl BindValueRef<'_> {
     /// Appends the value, encoded in the same way as a [`BindValue`](crate::record::BindValue).
-    pub fn put(self, out: &mut Vec<u8>) {
+    pub fn encode(self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(1),
             Self::Text(text) => {
@@ -199,7 +207,7 @@ pub struct IntentRef<'a> {
     pub effect: StatementEffect,
     /// The decision, for metrics: `allow`, `mask`, `hold` or `deny`. The record takes it from
     /// `profile`.
-    pub decided: &'static str,
+    pub decision_label: &'static str,
     /// The decision's epoch, for traces. The record takes it from `profile`.
     pub epoch: Epoch,
     /// The SQL as the client sent it, used to find its trace context. The record takes the SQL from
@@ -238,16 +246,18 @@ pub struct OutcomeRef<'a> {
 pub struct SaltedDigest {
     /// The digest, which ends the hashed part, followed by the salt, which starts the detachable
     /// section.
-    border: [u8; DIGEST_BYTES + SALT_BYTES],
+    digest_and_salt: [u8; DIGEST_BYTES + SALT_BYTES],
 }
 
 impl SaltedDigest {
     /// Computes the digest for `intent`. Returns `None` if the intent has no SQL or values to
     /// detach; it is then encoded in an earlier version.
     #[must_use]
-    pub fn of(intent: &IntentRef<'_>, salt: Salt) -> Option<Self> {
+    pub fn for_intent(intent: &IntentRef<'_>, salt: Salt) -> Option<Self> {
         let (head, values) = match intent.binds {
-            BindValuesRef::None | BindValuesRef::Redacted(_) if intent.profile.says_nothing => {
+            BindValuesRef::None | BindValuesRef::Redacted(_)
+                if intent.profile.is_fully_redacted =>
+            {
                 return None;
             }
             BindValuesRef::None => (BindValuesPrefix::new(1, None), &[][..]),
@@ -257,11 +267,11 @@ impl SaltedDigest {
                 (BindValuesPrefix::new(4, u32::try_from(bytes.len()).ok()), bytes)
             }
         };
-        let digest = sha256(&[&salt, &intent.profile.quotes, head.bytes(), values]);
+        let digest = sha256(&[&salt, &intent.profile.detachable, head.bytes(), values]);
         let mut border = [0; DIGEST_BYTES + SALT_BYTES];
         let both = digest.iter().chain(&salt);
         border.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
-        Some(Self { border })
+        Some(Self { digest_and_salt: border })
     }
 }
 
@@ -292,23 +302,27 @@ impl BindValuesPrefix {
 }
 
 /// Appends an intent record, with the same bytes as [`crate::Record::encode`]. Used for lakes that
-/// do not accept the output of [`encode_intent_apart`].
+/// do not accept the output of [`encode_detachable_intent`].
 pub fn encode_intent(header: RecordHeader<'_>, intent: &IntentRef<'_>, out: &mut Vec<u8>) {
-    let whole = (!intent.profile.says_nothing).then(|| intent.profile.profile()).flatten();
-    let whole = whole.map_or_else(|| Arc::clone(&intent.profile.bare), |whole| framed(&whole));
+    let whole =
+        (!intent.profile.is_fully_redacted).then(|| intent.profile.decode_profile()).flatten();
+    let whole = whole.map_or_else(
+        || Arc::clone(&intent.profile.stripped),
+        |whole| encode_length_prefixed(&whole),
+    );
     put_intent(header, intent, (&whole, intent.binds), out);
 }
 
 /// Appends an intent record with a detachable section, with the same bytes as
-/// [`crate::Record::to_bytes_apart`].
-pub fn encode_intent_apart(
+/// [`crate::Record::to_detachable_bytes`].
+pub fn encode_detachable_intent(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
     seal: Option<&SaltedDigest>,
     out: &mut Vec<u8>,
 ) {
-    let bare = &*intent.profile.bare;
-    let Some(SaltedDigest { border }) = seal else {
+    let bare = &*intent.profile.stripped;
+    let Some(SaltedDigest { digest_and_salt: border }) = seal else {
         return put_intent(header, intent, (bare, intent.binds), out);
     };
     let binds = match intent.binds {
@@ -316,11 +330,11 @@ pub fn encode_intent_apart(
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),
         left => left,
     };
-    let begun = detachable::begin(out);
+    let begun = detachable::begin_record(out);
     put_intent(header, intent, (bare, binds), out);
-    detachable::close(begun, out);
+    detachable::patch_hashed_length(begun, out);
     out.extend_from_slice(border);
-    out.extend_from_slice(&intent.profile.quotes);
+    out.extend_from_slice(&intent.profile.detachable);
     put_binds(intent.binds, out);
 }
 
@@ -360,7 +374,7 @@ fn put_binds(binds: BindValuesRef<'_>, out: &mut Vec<u8>) {
         BindValuesRef::None => out.push(1),
         BindValuesRef::Clear(count, encoded) => {
             out.push(2);
-            put_number(u64::from(count), out);
+            put_varint(u64::from(count), out);
             out.extend_from_slice(encoded);
         }
         BindValuesRef::Redacted(count) => {
@@ -382,9 +396,9 @@ pub fn encode_outcome(header: RecordHeader<'_>, outcome: &OutcomeRef<'_>, out: &
     if let Some(sqlstate) = outcome.sqlstate {
         put_blob(sqlstate.as_bytes(), out);
     }
-    put_number(outcome.rows, out);
-    put_number(outcome.bytes_out, out);
-    put_number(outcome.duration_us, out);
+    put_varint(outcome.rows, out);
+    put_varint(outcome.bytes_out, out);
+    put_varint(outcome.duration_us, out);
     outcome.cancelled.put(out);
     put_blob(outcome.command_tag.as_bytes(), out);
 }

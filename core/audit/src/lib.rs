@@ -36,7 +36,8 @@ pub use facts::{
 };
 pub use hot_path::{
     BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
-    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+    RecordHeader, SaltedDigest, encode_detachable_intent, encode_facts, encode_intent,
+    encode_outcome,
 };
 pub use keys::{KeyError, KeyId, PublicKey, SigningKey};
 pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
@@ -49,5 +50,6 @@ pub use record::{
 pub use retirement::{Retirement, SignedRetirement};
 pub use signed::{SignableContent, SignatureError, Signed};
 pub use stream_names::{
-    LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
+    LONE_ID_BYTES, STREAMS_MAX, is_stream_of, is_unnumbered_stream, stream_name,
+    unnumbered_stream_name,
 };

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::chain::sha256;
-use crate::detachable::hashed;
+use crate::detachable::hashed_part;
 
 const LEAF_PREFIX: &[u8] = &[0];
 const NODE_PREFIX: &[u8] = &[1];
@@ -54,13 +54,13 @@ pub enum MerkleError {
 
 /// Returns the leaf hash of a record's canonical bytes. The detachable section does not affect it.
 #[must_use]
-pub fn leaf(bytes: &[u8]) -> MerkleHash {
-    MerkleHash(sha256(&[LEAF_PREFIX, hashed(bytes)]))
+pub fn leaf_hash(bytes: &[u8]) -> MerkleHash {
+    MerkleHash(sha256(&[LEAF_PREFIX, hashed_part(bytes)]))
 }
 
 /// Returns the hash of the parent of two sibling subtrees.
 #[must_use]
-pub fn node(left: MerkleHash, right: MerkleHash) -> MerkleHash {
+pub fn node_hash(left: MerkleHash, right: MerkleHash) -> MerkleHash {
     MerkleHash(sha256(&[NODE_PREFIX, &left.0, &right.0]))
 }
 
@@ -71,7 +71,7 @@ pub fn empty_root() -> MerkleHash {
 }
 
 /// The largest power of two below `size`; `size` must be at least 2.
-fn split(size: u64) -> u64 {
+fn split_point(size: u64) -> u64 {
     1 << (63 - size.saturating_sub(1).max(1).leading_zeros())
 }
 
@@ -84,7 +84,7 @@ pub fn root(leaves: &[MerkleHash]) -> MerkleHash {
 }
 
 fn split_leaves(leaves: &[MerkleHash]) -> (&[MerkleHash], &[MerkleHash]) {
-    let middle = usize::try_from(split(leaves.len() as u64)).unwrap_or(usize::MAX);
+    let middle = usize::try_from(split_point(leaves.len() as u64)).unwrap_or(usize::MAX);
     leaves.split_at_checked(middle).unwrap_or((leaves, &[]))
 }
 
@@ -129,7 +129,7 @@ pub fn verify_inclusion(
         // A right child, or the last node of a level with a sibling to its left, joins from the right.
         if at & 1 == 1 || at < last {
             let sibling = *proof.next().ok_or(MerkleError::Length)?;
-            hash = if at & 1 == 1 { node(sibling, hash) } else { node(hash, sibling) };
+            hash = if at & 1 == 1 { node_hash(sibling, hash) } else { node_hash(hash, sibling) };
         }
         at >>= 1;
         last >>= 1;
@@ -204,10 +204,10 @@ pub fn verify_consistency(
     while last > 0 {
         if at & 1 == 1 {
             let sibling = hashes.next().ok_or(MerkleError::Length)?;
-            old = node(sibling, old);
-            new = node(sibling, new);
+            old = node_hash(sibling, old);
+            new = node_hash(sibling, new);
         } else if at < last {
-            new = node(new, hashes.next().ok_or(MerkleError::Length)?);
+            new = node_hash(new, hashes.next().ok_or(MerkleError::Length)?);
         }
         at >>= 1;
         last >>= 1;
@@ -239,7 +239,7 @@ impl MerkleFrontier {
         // so merge them.
         for _ in 0..self.size.trailing_ones() {
             if let Some(left) = self.subtrees.pop() {
-                hash = node(left, hash);
+                hash = node_hash(left, hash);
             }
         }
         self.subtrees.push(hash);
@@ -253,7 +253,7 @@ impl MerkleFrontier {
             .iter()
             .rev()
             .copied()
-            .reduce(|right, left| node(left, right))
+            .reduce(|right, left| node_hash(left, right))
             .unwrap_or_else(empty_root)
     }
 
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     fn leaves(count: u64) -> Vec<MerkleHash> {
-        (0..count).map(|n| leaf(&n.to_be_bytes())).collect()
+        (0..count).map(|n| leaf_hash(&n.to_be_bytes())).collect()
     }
 
     /// Computes the root directly from the recursive definition, as an oracle for the frontier.
@@ -303,14 +303,14 @@ mod tests {
             [] => empty_root(),
             [one] => *one,
             many => {
-                let middle = usize::try_from(split(many.len() as u64)).expect("small");
-                node(root_by_definition(&many[..middle]), root_by_definition(&many[middle..]))
+                let middle = usize::try_from(split_point(many.len() as u64)).expect("small");
+                node_hash(root_by_definition(&many[..middle]), root_by_definition(&many[middle..]))
             }
         }
     }
 
     #[test]
-    fn the_frontier_agrees_with_the_definition_and_survives_storage() {
+    fn frontier_root_matches_the_recursive_definition_after_serialization() {
         for count in 0..70 {
             let leaves = leaves(count);
             let mut frontier = MerkleFrontier::default();
@@ -323,20 +323,20 @@ mod tests {
     }
 
     #[test]
-    fn known_roots_of_the_certificate_transparency_tree() {
+    fn empty_tree_and_empty_leaf_hashes_match_rfc_6962() {
         // The empty tree and the tree of one empty leaf, as published for RFC 6962 trees.
         assert_eq!(
             empty_root().to_string(),
             "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
         );
         assert_eq!(
-            leaf(b"").to_string(),
+            leaf_hash(b"").to_string(),
             "6e340b9cffb37a989ca544e6bb780a2c78901d3fb33738768511a30617afa01d"
         );
     }
 
     #[test]
-    fn inclusion_holds_for_each_leaf_and_for_no_other() {
+    fn inclusion_proof_verifies_only_for_its_leaf_and_index() {
         for count in 1..40 {
             let leaves = leaves(count);
             let top = root(&leaves);
@@ -344,7 +344,7 @@ mod tests {
                 let proof = inclusion_proof(&leaves, index).expect("proof");
                 let this = leaves[usize::try_from(index).expect("small")];
                 verify_inclusion(this, index, count, &proof, top).expect("included");
-                assert!(verify_inclusion(leaf(b"other"), index, count, &proof, top).is_err());
+                assert!(verify_inclusion(leaf_hash(b"other"), index, count, &proof, top).is_err());
                 if count > 1 {
                     let other = (index + 1) % count;
                     assert!(verify_inclusion(this, other, count, &proof, top).is_err());
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_holds_for_each_prefix_and_for_no_other_history() {
+    fn consistency_proof_verifies_for_each_prefix_and_fails_for_an_edited_one() {
         for count in 1..40 {
             let new = leaves(count);
             for old in 0..=count {
@@ -364,7 +364,7 @@ mod tests {
                 verify_consistency(old, root(prefix), count, root(&new), &proof).expect("prefix");
                 if old > 0 {
                     let mut edited = prefix.to_vec();
-                    edited[0] = leaf(b"edited");
+                    edited[0] = leaf_hash(b"edited");
                     let wrong = verify_consistency(old, root(&edited), count, root(&new), &proof);
                     assert!(wrong.is_err(), "{old} of {count}");
                 }

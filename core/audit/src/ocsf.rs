@@ -60,23 +60,23 @@ pub const TEXT: &str = "query_info_query_string";
 const ADDRESS: &str = "src_endpoint";
 
 /// Returns the view's columns that an event includes in full.
-pub fn whole_columns() -> impl Iterator<Item = &'static str> {
+pub fn untruncated_columns() -> impl Iterator<Item = &'static str> {
     NUMBERS.into_iter().chain(TEXTS).map(|(column, _)| column).chain([ADDRESS])
 }
 
 /// Returns the view's columns that are truncated to [`TEXT_CHARS_MAX`] characters.
-pub fn cut_columns() -> impl Iterator<Item = &'static str> {
+pub fn truncated_columns() -> impl Iterator<Item = &'static str> {
     LONG.into_iter().map(|(column, _)| column)
 }
 
-fn put(event: &mut Value, path: &str, value: impl Into<Value>) {
+fn set_json_path(event: &mut Value, path: &str, value: impl Into<Value>) {
     // Indexing creates missing parent objects.
     *path.split('.').fold(event, |at, name| &mut at[name]) = value.into();
 }
 
 /// Builds the event for a row. `row` returns each column as a string, already truncated.
 /// `metadata.uid` is the same each time that the event is built.
-pub fn event<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
+pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();
     let mut event = json!({
@@ -90,10 +90,10 @@ pub fn event<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
         "query_info": { "query_string": "", "bytes": number(BYTES).unwrap_or_default() },
     });
     for (column, path) in NUMBERS {
-        number(column).into_iter().for_each(|number| put(&mut event, path, number));
+        number(column).into_iter().for_each(|number| set_json_path(&mut event, path, number));
     }
     for (column, path) in TEXTS.into_iter().chain(LONG) {
-        text(column).into_iter().for_each(|text| put(&mut event, path, text));
+        text(column).into_iter().for_each(|text| set_json_path(&mut event, path, text));
     }
     let address = text(ADDRESS).unwrap_or("unknown");
     event["src_endpoint"] = match address.parse::<SocketAddr>() {

@@ -96,7 +96,7 @@ impl RecordBody {
             {
                 DELEGATION_VERSION
             }
-            Self::ServerRoles(list) if !list.limited.is_empty() => LIMITED_ROLES_VERSION,
+            Self::ServerRoles(list) if !list.limited_roles.is_empty() => LIMITED_ROLES_VERSION,
             Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_VERSION,
             Self::Facts(_)
             | Self::Question(_)
@@ -143,7 +143,7 @@ impl RecordBody {
             Self::SessionOpened(body) => Some(body.session.environment.as_str()),
             Self::Intent(body) => Some(body.session.environment.as_str()),
             Self::ServerSessions(body) => Some(body.place.environment.as_str()),
-            Self::ServerRoles(body) => Some(body.place.environment.as_str()),
+            Self::ServerRoles(body) => Some(body.target.environment.as_str()),
             Self::Gap(_)
             | Self::SessionClosed(_)
             | Self::ConnectionRefused(_)

@@ -4,29 +4,30 @@ use proptest::prelude::*;
 use writ_model::Timestamp;
 
 use crate::chain::{ChainState, ChainedRecordRef};
-use crate::codec::{CanonicalReader, DecodeError, put_number};
+use crate::codec::{CanonicalReader, DecodeError, put_varint};
 use crate::facts::EncodedInputs;
 use crate::fixtures::{
-    facts, inputs, intent, record, server_roles, server_sessions, session_profile,
+    arb_record, facts, inputs, intent, server_roles, server_sessions, session_profile,
     statement_profile,
 };
 use crate::hot_path::{
     BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
-    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+    RecordHeader, SaltedDigest, encode_detachable_intent, encode_facts, encode_intent,
+    encode_outcome,
 };
 use crate::record::*;
 use crate::{detachable, merkle};
 
 proptest! {
     #[test]
-    fn decode_inverts_encode(record in record()) {
+    fn decode_inverts_encode(record in arb_record()) {
         let bytes = record.to_bytes();
         prop_assert_eq!(Record::decode(&bytes), Ok(record));
     }
 
     #[test]
     fn a_flipped_bit_is_an_error_or_another_value_and_changes_hash_and_leaf(
-        record in record(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
+        record in arb_record(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
     ) {
         let bytes = record.to_bytes();
         let mut flipped = bytes.clone();
@@ -40,11 +41,11 @@ proptest! {
         let (seq, hash) = chain.append(&bytes);
         let altered = ChainedRecordRef { seq, bytes: &flipped, chain: hash };
         prop_assert!(ChainState::default().accept(altered).is_err());
-        prop_assert_ne!(merkle::leaf(&flipped), merkle::leaf(&bytes));
+        prop_assert_ne!(merkle::leaf_hash(&flipped), merkle::leaf_hash(&bytes));
     }
 
     #[test]
-    fn cut_and_extended_records_are_errors(record in record(), place in any::<prop::sample::Index>()) {
+    fn truncated_records_and_trailing_bytes_fail_to_decode(record in arb_record(), place in any::<prop::sample::Index>()) {
         let mut bytes = record.to_bytes();
         prop_assert!(Record::decode(&bytes[..place.index(bytes.len())]).is_err());
         bytes.push(0);
@@ -52,7 +53,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_decode_to_something_with_other_bytes(
+    fn arbitrary_bytes_that_decode_reencode_identically(
         bytes in proptest::collection::vec(any::<u8>(), 0..200), version in 1..=RECORD_VERSION,
     ) {
         let mut framed = vec![version];
@@ -63,15 +64,15 @@ proptest! {
     }
 
     #[test]
-    fn numbers_have_one_form(value in any::<u64>()) {
+    fn varints_round_trip_and_overlong_forms_are_rejected(value in any::<u64>()) {
         let mut bytes = Vec::new();
-        put_number(value, &mut bytes);
-        prop_assert_eq!(CanonicalReader::new(&bytes).number(), Ok(value));
+        put_varint(value, &mut bytes);
+        prop_assert_eq!(CanonicalReader::new(&bytes).read_varint(), Ok(value));
         if let Some(last) = bytes.last_mut() {
             *last |= 0x80;
         }
         bytes.push(0);
-        prop_assert_eq!(CanonicalReader::new(&bytes).number(), Err(DecodeError::Number));
+        prop_assert_eq!(CanonicalReader::new(&bytes).read_varint(), Err(DecodeError::Number));
     }
 }
 
@@ -90,12 +91,12 @@ fn unknown_versions_kinds_and_flags_are_refused() {
 }
 
 #[test]
-fn the_hot_path_writes_the_same_bytes() {
+fn hot_path_intent_encoding_matches_record_encoding() {
     let text = TextValue::Clear("SELECT ssn FROM customers WHERE id = $1".into());
     let values = vec![BindValue::Text("7".into()), BindValue::Null, BindValue::Binary(vec![0, 1])];
     let mut encoded = Vec::new();
     for value in [BindValueRef::Text("7"), BindValueRef::Null, BindValueRef::Binary(&[0, 1])] {
-        value.put(&mut encoded);
+        value.encode(&mut encoded);
     }
     let cases = [
         (BindValues::None, BindValuesRef::None),
@@ -120,7 +121,7 @@ fn the_hot_path_writes_the_same_bytes() {
             profile: &profile,
             protocol: intent.protocol,
             effect: intent.effect,
-            decided: "allow",
+            decision_label: "allow",
             epoch: intent.profile.epoch,
             text: b"",
             approval: intent.approval.as_ref(),
@@ -133,8 +134,13 @@ fn the_hot_path_writes_the_same_bytes() {
         let slow = Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body };
         assert_eq!(out, slow.to_bytes());
         out.clear();
-        encode_intent_apart(header, &fast, SaltedDigest::of(&fast, [7; 16]).as_ref(), &mut out);
-        assert_eq!(out, slow.to_bytes_apart([7; 16]));
+        encode_detachable_intent(
+            header,
+            &fast,
+            SaltedDigest::for_intent(&fast, [7; 16]).as_ref(),
+            &mut out,
+        );
+        assert_eq!(out, slow.to_detachable_bytes([7; 16]));
     }
     out.clear();
     encode_facts(header, &asked, &mut out);
@@ -144,7 +150,7 @@ fn the_hot_path_writes_the_same_bytes() {
 }
 
 #[test]
-fn outcomes_are_written_as_they_are_read() {
+fn hot_path_outcome_encoding_round_trips() {
     let outcome = OutcomeRef {
         statement: "st-1",
         sqlstate: Some("42501"),
@@ -166,11 +172,11 @@ fn outcomes_are_written_as_they_are_read() {
 }
 
 #[test]
-fn the_bytes_of_version_1_stay_as_they_are() {
+fn version_1_encoding_is_stable() {
     let text = TextValue::Clear("SELECT 1".into());
     let body = RecordBody::Intent(intent(text, BindValues::Redacted(2)));
     let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-    let digest = merkle::leaf(&record.to_bytes()).to_string();
+    let digest = merkle::leaf_hash(&record.to_bytes()).to_string();
     expect_test::expect!["9d3c4c916f1425f27ddf3b5f601e39d95d7c489167d3287448039134f7756bcf"]
         .assert_eq(&digest);
 }
@@ -179,7 +185,7 @@ fn the_bytes_of_version_1_stay_as_they_are() {
 const VERSION_1: &str = include_str!("../tests/data/intent_v1.hex");
 
 #[test]
-fn records_of_before_there_were_facts_are_read() {
+fn version_1_intents_without_decision_inputs_still_decode() {
     let bytes = hex::decode(VERSION_1.trim()).expect("hex");
     let record = Record::decode(&bytes).expect("readable");
     let RecordBody::Intent(intent) = &record.body else { panic!("{record:?}") };
@@ -191,13 +197,13 @@ fn records_of_before_there_were_facts_are_read() {
 }
 
 #[test]
-fn the_bytes_of_version_2_stay_as_they_are() {
+fn version_2_encoding_is_stable() {
     let facts = facts(vec!["orders".into()]);
     let inputs = Some(inputs(facts.digest(), Some(7)));
     let intent = Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) };
     let leaf = |body| {
         let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-        merkle::leaf(&record.to_bytes()).to_string()
+        merkle::leaf_hash(&record.to_bytes()).to_string()
     };
     expect_test::expect!["16fff9c3bf2716e2d4ef59505df044a35f43fe334815d8b1dc3e1133d6eb3ebb"]
         .assert_eq(&leaf(RecordBody::Facts(facts)));
@@ -206,22 +212,22 @@ fn the_bytes_of_version_2_stay_as_they_are() {
 }
 
 #[test]
-fn the_bytes_of_version_4_stay_as_they_are() {
+fn version_4_encoding_is_stable() {
     let text = TextValue::Clear("SELECT 1".into());
     let body = RecordBody::Intent(intent(text, BindValues::Clear(vec![BindValue::Null])));
     let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-    let bytes = record.to_bytes_apart([7; 16]);
+    let bytes = record.to_detachable_bytes([7; 16]);
     expect_test::expect!["1e02a27b4a5b1048a1e913b20a0554d9b87608cb72f9dac8e90e0975089324f4"]
-        .assert_eq(&merkle::leaf(&bytes).to_string());
+        .assert_eq(&merkle::leaf_hash(&bytes).to_string());
     expect_test::expect!["07070707070707070707070707070707010853454c4543542031010178020101"]
-        .assert_eq(&hex::encode(&bytes[detachable::hashed(&bytes).len()..]));
+        .assert_eq(&hex::encode(&bytes[detachable::hashed_part(&bytes).len()..]));
 }
 
 #[test]
-fn the_bytes_of_version_3_stay_as_they_are() {
+fn version_3_encoding_is_stable() {
     let leaf = |body| {
         let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-        merkle::leaf(&record.to_bytes()).to_string()
+        merkle::leaf_hash(&record.to_bytes()).to_string()
     };
     expect_test::expect!["d7e1085370f9977fa762aa181c7340341338e29971f31281f02cdcc4796ae671"]
         .assert_eq(&leaf(RecordBody::ServerSessions(server_sessions(Some(41_203), false))));

@@ -41,7 +41,7 @@ impl SignableContent for Retirement {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
-        if reader.bytes(CONTEXT.len(), "retirement")? != CONTEXT {
+        if reader.read_bytes(CONTEXT.len(), "retirement")? != CONTEXT {
             return Err(DecodeError::Tag { what: "retirement", tag: 0 });
         }
         let retirement = Self {
@@ -74,7 +74,7 @@ mod tests {
     use crate::signed::SignatureError;
 
     #[test]
-    fn only_the_lakes_key_says_what_went() {
+    fn signed_retirement_verifies_only_unaltered_and_with_the_signers_key() {
         let retirement = Retirement {
             lake: "lake-1".into(),
             frontier: vec![1, 2, 3],

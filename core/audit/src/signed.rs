@@ -69,7 +69,7 @@ impl<T: SignableContent> Signed<T> {
     /// Parses the output of [`Signed::to_bytes`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
-        let content = T::decode(reader.blob("signed content")?)?;
+        let content = T::decode(reader.read_blob("signed content")?)?;
         let signed = Self {
             content,
             key: KeyId(CanonicalCodec::take(&mut reader)?),

@@ -26,13 +26,13 @@ pub const LONE_ID_BYTES: usize = 8;
 /// Returns the name of a new, unnumbered stream with the random `id`. Used by a process that cannot
 /// find out which sequence numbers its other streams have reached.
 #[must_use]
-pub fn lone_stream_name(source: &str, id: [u8; LONE_ID_BYTES]) -> String {
+pub fn unnumbered_stream_name(source: &str, id: [u8; LONE_ID_BYTES]) -> String {
     format!("{source}{MARK}{}", hex::encode(id))
 }
 
 /// Returns true if `said` is the name of an unnumbered stream of any source.
 #[must_use]
-pub fn is_lone_stream(said: &str) -> bool {
+pub fn is_unnumbered_stream(said: &str) -> bool {
     let is_hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
     let id = said.split_once(MARK).map(|(_, id)| id);
     id.is_some_and(|id| id.len() == 2 * LONE_ID_BYTES && id.chars().all(is_hex))
@@ -42,7 +42,7 @@ pub fn is_lone_stream(said: &str) -> bool {
 #[must_use]
 pub fn is_stream_of(said: &str, source: &str) -> bool {
     (1..=STREAMS_MAX).any(|number| said == stream_name(source, number))
-        || (is_lone_stream(said) && said.split(MARK).next() == Some(source))
+        || (is_unnumbered_stream(said) && said.split(MARK).next() == Some(source))
 }
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_belongs_to_one_source() {
+    fn stream_names_match_only_their_own_source_and_malformed_names_match_none() {
         let names: Vec<_> = (1..=STREAMS_MAX).map(|number| stream_name("edge-1", number)).collect();
         assert_eq!((names[0].as_str(), names[1].as_str()), ("edge-1", "edge-1#2"));
         for name in &names {
@@ -62,9 +62,9 @@ mod tests {
         {
             assert!(!is_stream_of(said, "edge-1"), "{said}");
         }
-        let lone = lone_stream_name("edge-1", [7; LONE_ID_BYTES]);
+        let lone = unnumbered_stream_name("edge-1", [7; LONE_ID_BYTES]);
         assert_eq!(lone, "edge-1#0707070707070707");
-        assert!(is_stream_of(&lone, "edge-1") && is_lone_stream(&lone));
+        assert!(is_stream_of(&lone, "edge-1") && is_unnumbered_stream(&lone));
         assert!(!is_stream_of(&lone, "edge-2") && !is_stream_of(&lone, "edge"));
         for said in
             ["edge-1#07070707070707070", "edge-1#070707070707070X", "edge-1#07070707#070707"]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::MerkleHash;
-use writ_audit::merkle::{empty_root, node};
+use writ_audit::merkle::{empty_root, node_hash};
 
 use crate::record_line::RecordLine;
 
@@ -82,7 +82,7 @@ impl MerkleTree {
         }
         Subtree {
             level: left.level + 1,
-            hash: node(left.hash, right.hash),
+            hash: node_hash(left.hash, right.hash),
             chosen: [left.chosen, right.chosen].concat(),
         }
     }
@@ -90,7 +90,7 @@ impl MerkleTree {
     /// Returns the current root.
     pub(crate) fn root(&self) -> MerkleHash {
         let hashes = self.subtrees.iter().rev().map(|subtree| subtree.hash);
-        hashes.reduce(|right, left| node(left, right)).unwrap_or_else(empty_root)
+        hashes.reduce(|right, left| node_hash(left, right)).unwrap_or_else(empty_root)
     }
 
     /// Returns the proofs of the chosen leaves.
@@ -128,7 +128,7 @@ impl OmittedRecords {
             its_level == level && before.is_multiple_of(count) && within.next().is_none()
         };
         while let Some((before, _, left)) = self.subtrees.pop_if(|(f, l, _)| joins(*f, *l, level)) {
-            (first, level, hash) = (before, level + 1, node(left, hash));
+            (first, level, hash) = (before, level + 1, node_hash(left, hash));
         }
         self.subtrees.push((first, level, hash));
     }
@@ -146,14 +146,15 @@ impl OmittedRecords {
 
 #[cfg(test)]
 mod tests {
-    use writ_audit::merkle::{leaf, root, verify_inclusion};
+    use writ_audit::merkle::{leaf_hash, root, verify_inclusion};
 
     use super::*;
 
     #[test]
     fn what_is_hidden_changes_no_root_and_no_proof() {
         for (count, border) in [(1, 0), (2, 1), (13, 5), (64, 32), (100, 37)] {
-            let leaves: Vec<MerkleHash> = (0..count).map(|n: u64| leaf(&n.to_be_bytes())).collect();
+            let leaves: Vec<MerkleHash> =
+                (0..count).map(|n: u64| leaf_hash(&n.to_be_bytes())).collect();
             let shown = |index: u64| index % 17 == 3 || index == count - 1;
             let mut hidden = OmittedRecords::new([border].into());
             let mut tree = MerkleTree::proving((0..count).filter(|index| shown(*index)).collect());
@@ -194,8 +195,12 @@ mod tests {
     #[test]
     fn a_subtree_begins_where_it_can() {
         let mut tree = MerkleTree::default();
-        tree.push(0, leaf(b"a")).expect("the first");
-        assert_eq!(tree.push(1, leaf(b"b")), None, "two leaves from place 1 on are no subtree");
-        assert_eq!(tree.push(64, leaf(b"b")), None);
+        tree.push(0, leaf_hash(b"a")).expect("the first");
+        assert_eq!(
+            tree.push(1, leaf_hash(b"b")),
+            None,
+            "two leaves from place 1 on are no subtree"
+        );
+        assert_eq!(tree.push(64, leaf_hash(b"b")), None);
     }
 }

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use writ_audit::merkle::leaf;
+use writ_audit::merkle::leaf_hash;
 use writ_audit::{
     DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable,
 };
@@ -247,14 +247,14 @@ impl<'p> PackWriter<'p> {
             return Ok(());
         };
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
-        let bare = detachable::bare(&bytes).filter(|bare| leaf(bare) == its);
+        let bare = detachable::strip_detachable(&bytes).filter(|bare| leaf_hash(bare) == its);
         let line = match redaction::partial(&record, self.setup.with_text) {
             // The record is verifiable without its text.
             Some(_) if bare.is_some() => {
                 RecordLine::Whole { index, record: bare.unwrap_or_default().to_vec() }
             }
             Some(left) => RecordLine::Partial { index, leaf: its, record: left.to_bytes() },
-            None if leaf(&bytes) == its => RecordLine::Whole { index, record: bytes },
+            None if leaf_hash(&bytes) == its => RecordLine::Whole { index, record: bytes },
             // The lake redacted this record.
             None => RecordLine::Partial { index, leaf: its, record: bytes },
         };

@@ -69,7 +69,7 @@ pub(crate) struct HashedLine(RecordLine, MerkleHash);
 impl From<RecordLine> for HashedLine {
     fn from(line: RecordLine) -> Self {
         let hash = match &line {
-            RecordLine::Whole { record, .. } => writ_audit::merkle::leaf(record),
+            RecordLine::Whole { record, .. } => writ_audit::merkle::leaf_hash(record),
             RecordLine::Partial { leaf: hash, .. } | RecordLine::Elsewhere { hash, .. } => *hash,
         };
         Self(line, hash)

@@ -95,7 +95,7 @@ pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
             }
         }
         RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {
-            left = record.without_quotes()
+            left = record.without_detachable()
         }
         RecordBody::Intent(_)
         | RecordBody::Question(_)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use writ_audit::MerkleHash;
-use writ_audit::merkle::{leaf, verify_inclusion};
+use writ_audit::merkle::{leaf_hash, verify_inclusion};
 
 use crate::evidence::Evidence;
 use crate::merkle::MerkleTree;
@@ -95,7 +95,7 @@ pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<
 /// Returns the leaf hash of a line's record.
 fn leaf_of(line: &RecordLine) -> Option<MerkleHash> {
     match line {
-        RecordLine::Whole { record, .. } => Some(leaf(record)),
+        RecordLine::Whole { record, .. } => Some(leaf_hash(record)),
         RecordLine::Partial { leaf, .. } => Some(*leaf),
         RecordLine::Elsewhere { .. } => None,
     }
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn anybody_draws_the_same() {
-        let leaves = (0..12).map(|n| (n, leaf(format!("record {n}").as_bytes()))).collect();
+        let leaves = (0..12).map(|n| (n, leaf_hash(format!("record {n}").as_bytes()))).collect();
         assert_eq!(draw(&leaves, "2026-07-02 A. Auditor 7391", 5), [9, 6, 5, 3, 11]);
         assert_ne!(draw(&leaves, "2026-07-02 A. Auditor 7392", 5), [9, 6, 5, 3, 11]);
         assert_eq!(draw(&leaves, "", 99).len(), 12);

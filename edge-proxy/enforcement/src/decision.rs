@@ -86,7 +86,8 @@ impl StatementDecision {
     pub(crate) fn overridden(&self, rule: &str, verdict: Verdict) -> Option<Self> {
         let mut policy = Decision { verdict, ..Decision::clone(&self.policy) };
         policy.rules.push(rule.parse().ok()?);
-        let profile = self.profile.changed(|profile| set_recorded_decision(&policy, profile))?;
+        let profile =
+            self.profile.map_profile(|profile| set_recorded_decision(&policy, profile))?;
         Some(Self { policy: Arc::new(policy), profile, ..self.clone() })
     }
 }

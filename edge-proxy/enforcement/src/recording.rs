@@ -225,7 +225,7 @@ impl StatementRecorder {
                 let mut count = 0;
                 values.for_each(|value| {
                     count += 1;
-                    value.put(&mut self.values);
+                    value.encode(&mut self.values);
                 });
                 BindValuesRef::Clear(count, &self.values)
             }
@@ -236,7 +236,7 @@ impl StatementRecorder {
             profile: &decision.profile,
             protocol: parts.protocol,
             effect: parts.effect,
-            decided: match &decision.policy.verdict {
+            decision_label: match &decision.policy.verdict {
                 Verdict::Allow if parts.is_masked => "mask",
                 verdict => verdict.as_str(),
             },

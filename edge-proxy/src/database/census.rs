@@ -136,11 +136,14 @@ impl ServerCensus {
         };
         let limited = LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited(kind));
         let roles = ServerRoles {
-            place,
-            limited: limited.map(|login| login.username.clone()).collect(),
-            own: rows.iter().find(|row| is(row, 1)).map_or_else(String::new, |row| role(row).name),
+            target: place,
+            limited_roles: limited.map(|login| login.username.clone()).collect(),
+            main_login: rows
+                .iter()
+                .find(|row| is(row, 1))
+                .map_or_else(String::new, |row| role(row).name),
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(role).collect(),
-            left_out: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
+            omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
         let is_told = |(at, told): &(Timestamp, ServerRoles)| {
             *told == roles && !is_over(*at, now, ROLES_EVERY)

@@ -48,7 +48,7 @@ impl WrittenFacts {
             write()?;
             written.known.insert(inputs.digest());
         }
-        inputs.note_written(period);
+        inputs.mark_written(period);
         Ok(())
     }
 }
@@ -123,7 +123,7 @@ mod tests {
             profile: &EncodedStatement::from(&statement()),
             protocol: ProtocolKind::Simple,
             effect: StatementEffect::Forwarded,
-            decided: "allow",
+            decision_label: "allow",
             epoch: Epoch(1),
             text: b"",
             approval: None,

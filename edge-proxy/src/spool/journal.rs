@@ -8,8 +8,8 @@ use writ_audit::record::{
 };
 use writ_audit::{
     APART_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
-    SaltedDigest, SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
-    is_lone_stream,
+    SaltedDigest, SessionProfile, encode_detachable_intent, encode_facts, encode_intent,
+    encode_outcome, is_unnumbered_stream,
 };
 use writ_enforcement::{Journal, JournalFull};
 use writ_model::Timestamp;
@@ -139,7 +139,7 @@ impl SpoolJournal {
             self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
         }
-        if fresh && (begins_at > 0 || is_lone_stream(self.common.spool.source())) {
+        if fresh && (begins_at > 0 || is_unnumbered_stream(self.common.spool.source())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
             self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
@@ -248,7 +248,7 @@ impl SpoolJournal {
                 &without
             }
             Some(inputs) => {
-                if inputs.written_in() != period(at) {
+                if inputs.written_period() != period(at) {
                     self.write_facts(at, inputs, reserve_bytes, counts)?;
                 }
                 intent
@@ -257,11 +257,11 @@ impl SpoolJournal {
         let mut bytes = 0;
         let lies_apart = spool.lake_takes() >= APART_VERSION;
         // Compute the seal before the spool is locked.
-        let seal = lies_apart.then(|| SaltedDigest::of(intent, rand::random())).flatten();
+        let seal = lies_apart.then(|| SaltedDigest::for_intent(intent, rand::random())).flatten();
         let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
             let before = out.len();
             match lies_apart {
-                true => encode_intent_apart(header, intent, seal.as_ref(), out),
+                true => encode_detachable_intent(header, intent, seal.as_ref(), out),
                 false => encode_intent(header, intent, out),
             }
             bytes = out.len() - before;
@@ -331,7 +331,7 @@ impl Journal for SpoolJournal {
         match self.append_intent(at, intent, reserve, counts) {
             Ok(seq) => {
                 self.common.metrics.statements.add(1);
-                let decided = match intent.decided {
+                let decided = match intent.decision_label {
                     "mask" => &self.class.masked,
                     "hold" => &self.class.held,
                     "deny" => &self.class.denied,
@@ -449,7 +449,13 @@ mod tests {
                 server: "db:5432/shop".into(),
             };
             let (own, limited, roles, left_out) = Default::default();
-            RecordBody::ServerRoles(ServerRoles { place, own, limited, roles, left_out })
+            RecordBody::ServerRoles(ServerRoles {
+                target: place,
+                main_login: own,
+                limited_roles: limited,
+                roles,
+                omitted_count: left_out,
+            })
         };
         spool.note_lake_takes(SERVER_VERSION);
         assert!(!records(said()), "the start comes first");

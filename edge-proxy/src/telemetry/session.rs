@@ -128,7 +128,7 @@ impl SessionTrace {
             arrived,
             decided,
             parts,
-            decision: intent.decided,
+            decision: intent.decision_label,
             effect: intent.effect,
             protocol: intent.protocol,
             approval: intent.approval.map(ToString::to_string),

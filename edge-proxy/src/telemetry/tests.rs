@@ -169,7 +169,7 @@ impl Statement<'_> {
             profile: &EncodedStatement::from(&statement_profile(self.text)),
             protocol: ProtocolKind::Execute,
             effect: self.effect,
-            decided: self.decided,
+            decision_label: self.decided,
             epoch: Epoch(7),
             text: self.text.as_bytes(),
             approval: self.approval.as_ref(),

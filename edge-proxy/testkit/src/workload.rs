@@ -3,7 +3,7 @@
 //! excluded.
 
 use writ_audit::{
-    IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_intent_apart,
+    IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_detachable_intent,
     encode_outcome,
 };
 use writ_edge_postgres::policy_gate::PolicyGate;
@@ -37,9 +37,9 @@ impl Journal for Encoding {
     fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         let header = self.header(at);
         if self.seal.is_none() {
-            self.seal = SaltedDigest::of(intent, [7; 16]);
+            self.seal = SaltedDigest::for_intent(intent, [7; 16]);
         }
-        encode_intent_apart(header, intent, self.seal.as_ref(), &mut self.bytes);
+        encode_detachable_intent(header, intent, self.seal.as_ref(), &mut self.bytes);
         Ok(self.seq)
     }
 

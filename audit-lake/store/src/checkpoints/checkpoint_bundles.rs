@@ -411,7 +411,7 @@ mod tests {
             chain: ChainHash([u8::try_from(seq % 250).expect("small"); 32]),
         };
         let one = |number: u64| {
-            frontier.push(merkle::leaf(&number.to_be_bytes()));
+            frontier.push(merkle::leaf_hash(&number.to_be_bytes()));
             let mut heads = vec![head("edge-1", number)];
             if number > 3 {
                 heads.push(head("edge-2", 7));

@@ -477,7 +477,7 @@ impl IngestWriter {
         self.rows_bytes.add(source, fresh.iter().map(|frame| frame.bytes.len()).sum());
         for (frame, record) in fresh.into_iter().zip(&records) {
             let index = self.staged.frontier.size();
-            self.staged.frontier.push(merkle::leaf(&frame.bytes));
+            self.staged.frontier.push(merkle::leaf_hash(&frame.bytes));
             let at = ChainState { seq: frame.seq, chain: frame.chain };
             self.sources.add_record(source, at, record.body.environment());
             self.rows.push(RecordRow::new(index, record, frame.bytes, &frame.chain.0));

@@ -6,7 +6,7 @@ use writ_audit::chain::{ChainState, ChainedRecord};
 use writ_audit::codec::DecodeError;
 use writ_audit::detachable;
 use writ_audit::record::{Record, RecordBody};
-use writ_audit::stream_names::{is_lone_stream, is_stream_of};
+use writ_audit::stream_names::{is_stream_of, is_unnumbered_stream};
 
 use crate::error::IngestError;
 use crate::ingest::peer::{CONTROL_PLANE_PREFIX, LAKE_PREFIX};
@@ -20,11 +20,11 @@ pub(crate) fn check_stream_limit(
     heads: &BTreeMap<String, ChainState>,
     source: &str,
 ) -> Result<(), IngestError> {
-    if heads.contains_key(source) || !is_lone_stream(source) {
+    if heads.contains_key(source) || !is_unnumbered_stream(source) {
         return Ok(());
     }
     let node = source.split('#').next().unwrap_or(source);
-    let is_another = |name: &&String| is_lone_stream(name) && is_stream_of(name, node);
+    let is_another = |name: &&String| is_unnumbered_stream(name) && is_stream_of(name, node);
     if heads.keys().filter(is_another).count() < LONE_STREAMS_MAX {
         return Ok(());
     }
@@ -42,7 +42,7 @@ pub(crate) fn decode_and_validate(
         seq: frame.seq,
         error,
     })?;
-    if detachable::is_bare(&frame.bytes) {
+    if detachable::is_stripped(&frame.bytes) {
         let error = DecodeError::Apart("arrived without its SQL and values");
         return Err(IngestError::Malformed {
             source_name: source.to_owned(),

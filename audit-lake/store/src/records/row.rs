@@ -211,7 +211,7 @@ impl RecordRow {
             RecordBody::Retention(body) => row.reason = Some(body.to_string()),
             RecordBody::Facts(body) => row.fill_facts(body),
             RecordBody::ServerSessions(body) => row.fill_server_event(&body.place, body),
-            RecordBody::ServerRoles(body) => row.fill_server_event(&body.place, body),
+            RecordBody::ServerRoles(body) => row.fill_server_event(&body.target, body),
         }
         row
     }

@@ -196,7 +196,7 @@ fn advance_position(
             if position.frontier.size() == end {
                 break;
             }
-            position.frontier.push(merkle::leaf(records.value(row)));
+            position.frontier.push(merkle::leaf_hash(records.value(row)));
             let chain = ChainHash::from_slice(chains.value(row)).ok_or_else(missing)?;
             let seq = u64::try_from(seqs.value(row)).unwrap_or(0);
             position.heads.insert(sources.value(row).to_owned(), ChainState { seq, chain });

@@ -280,7 +280,7 @@ impl RecordVerifier<'_> {
             }
             let place = RecordLocation { file, index };
             let (bytes, chain) = (records.value(row), chains.value(row));
-            self.position.frontier.push(merkle::leaf(bytes));
+            self.position.frontier.push(merkle::leaf_hash(bytes));
             let Some(chain) = ChainHash::from_slice(chain) else {
                 self.report_bad_record(
                     &place,
@@ -293,7 +293,7 @@ impl RecordVerifier<'_> {
             match Record::decode(bytes) {
                 Ok(record) => {
                     let mut orders = self.log.erasures.iter().map(|erasure| &erasure.order);
-                    if detachable::is_bare(bytes)
+                    if detachable::is_stripped(bytes)
                         && !orders.any(|order| order.covers(index, &record))
                     {
                         let what =

@@ -319,9 +319,9 @@ async fn auditor_of_one_environment_sees_no_rows_of_another() {
 async fn every_built_in_question_runs_through_psql() {
     let service = Service::start().await;
     for question in QUESTIONS {
-        let needed = question.parameters.iter().filter(|parameter| parameter.is_needed);
+        let needed = question.parameters.iter().filter(|parameter| parameter.is_required);
         let values: Vec<(&str, &str)> = needed.map(|parameter| (parameter.name, "x")).collect();
-        let sql = question.sql(&values).expect("SQL");
+        let sql = question.render_sql(&values).expect("SQL");
         assert_eq!(service.psql_ok(&[&sql]).await.trim(), "", "{}", question.name);
     }
 }

@@ -255,7 +255,8 @@ pub fn expected_answers() -> [(&'static str, String, &'static [&'static str]); 2
     ANSWERS.map(|(name, values, expected)| {
         let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
         pairs.extend(values.iter().map(|value| value.split_once('=').expect("a pair")));
-        let sql = questions::find(name).and_then(|question| question.sql(&pairs)).expect("SQL");
+        let sql =
+            questions::find(name).and_then(|question| question.render_sql(&pairs)).expect("SQL");
         (name, sql, expected)
     })
 }
@@ -491,7 +492,7 @@ async fn lake_with(all: &[Ran]) -> (Files, Lake) {
 
 async fn ask(lake: &Lake, name: &str, more: &[(&str, &str)]) -> Vec<String> {
     let values = [&[("since", "2026-03-01")], more].concat();
-    let sql = questions::find(name).and_then(|question| question.sql(&values)).expect("SQL");
+    let sql = questions::find(name).and_then(|question| question.render_sql(&values)).expect("SQL");
     query(lake, &sql).await
 }
 

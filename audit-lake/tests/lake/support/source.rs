@@ -30,8 +30,11 @@ impl Source {
     pub fn next_at(&mut self, at: i64, body: RecordBody) -> ChainedRecord {
         let (seq, at) = (self.state.seq + 1, Timestamp(at));
         let record = Record { source: self.name.clone(), seq, at, body };
-        let bytes =
-            if self.is_apart { record.to_bytes_apart(rand::random()) } else { record.to_bytes() };
+        let bytes = if self.is_apart {
+            record.to_detachable_bytes(rand::random())
+        } else {
+            record.to_bytes()
+        };
         let (seq, chain) = self.state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     }

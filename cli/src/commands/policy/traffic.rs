@@ -125,8 +125,8 @@ impl RecordedTraffic {
 fn parse_recorded_facts(content: &str) -> Option<(StatementFacts, Vec<ColumnSensitivity>)> {
     let recorded: RecordedFacts = serde_json::from_str(content).ok()?;
     let sensitive = recorded
-        .sensitive()
+        .tagged_columns()
         .map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() })
         .collect();
-    Some((recorded.found()?, sensitive))
+    Some((recorded.to_statement_facts()?, sensitive))
 }

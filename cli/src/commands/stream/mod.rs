@@ -93,11 +93,12 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
 /// Returns the query for the columns that events are built from. It avoids the view's `event`
 /// column, which the lake would compute for all remaining rows before returning the first.
 fn event_columns_query() -> String {
-    let cut = ocsf::cut_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
+    let cut =
+        ocsf::truncated_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
     format!(
         "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS {TIME}, \
          octet_length({TEXT}) AS {BYTES}, {} FROM ocsf_datastore_activity) events",
-        ocsf::whole_columns().map(str::to_owned).chain(cut).collect::<Vec<_>>().join(", ")
+        ocsf::untruncated_columns().map(str::to_owned).chain(cut).collect::<Vec<_>>().join(", ")
     )
 }
 
@@ -114,7 +115,7 @@ async fn stream_statements(
     *place = cursor.last;
     save_cursor(&stream.cursor, *place)?;
     loop {
-        let event = |row: &Value| ocsf::event(|column| row[column].as_str());
+        let event = |row: &Value| ocsf::event_from_row(|column| row[column].as_str());
         let events: Vec<_> = cursor.next_rows(&client).await?.iter().map(event).collect();
         let mut rest = events.as_slice();
         while let (some @ [.., last], later) = rest.split_at(next_batch_len(rest)) {

@@ -3,11 +3,11 @@
 
 use super::{AuditQuestion, QuestionParameter};
 
-const TABLE: QuestionParameter = QuestionParameter::needed("table");
+const TABLE: QuestionParameter = QuestionParameter::required_text("table");
 const SCHEMA: QuestionParameter = QuestionParameter::text("schema");
 const COLUMN: QuestionParameter = QuestionParameter::text("column");
 const PERSON: QuestionParameter = QuestionParameter::person("person");
-const SOMEBODY: QuestionParameter = QuestionParameter { is_needed: true, ..PERSON };
+const SOMEBODY: QuestionParameter = QuestionParameter { is_required: true, ..PERSON };
 const DATABASE: QuestionParameter = QuestionParameter::text("database");
 const ENVIRONMENT: QuestionParameter = QuestionParameter::text("environment");
 const SINCE: QuestionParameter = QuestionParameter::time("since", "30d");
@@ -284,7 +284,7 @@ LIMIT {limit}",
         group: PEOPLE,
         title: "Which people worked at night or on a weekend?",
         parameters: &[
-            QuestionParameter::text("zone").or("UTC"),
+            QuestionParameter::text("zone").with_default("UTC"),
             QuestionParameter::number("begin", "7"),
             QuestionParameter::number("end", "20"),
             ENVIRONMENT,

@@ -37,7 +37,7 @@ pub struct QuestionParameter {
     /// The default value, or empty if there is none.
     pub default: &'static str,
     /// True if the parameter is required.
-    pub is_needed: bool,
+    pub is_required: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,54 +50,54 @@ enum ParameterKind {
 
 impl QuestionParameter {
     const fn text(name: &'static str) -> Self {
-        Self { name, kind: ParameterKind::Text, default: "", is_needed: false }
+        Self { name, kind: ParameterKind::Text, default: "", is_required: false }
     }
 
     const fn person(name: &'static str) -> Self {
         Self { kind: ParameterKind::Person, ..Self::text(name) }
     }
 
-    const fn needed(name: &'static str) -> Self {
-        Self { is_needed: true, ..Self::text(name) }
+    const fn required_text(name: &'static str) -> Self {
+        Self { is_required: true, ..Self::text(name) }
     }
 
     const fn number(name: &'static str, default: &'static str) -> Self {
-        Self { name, kind: ParameterKind::Number, default, is_needed: false }
+        Self { name, kind: ParameterKind::Number, default, is_required: false }
     }
 
     const fn time(name: &'static str, default: &'static str) -> Self {
-        Self { name, kind: ParameterKind::Time, default, is_needed: false }
+        Self { name, kind: ParameterKind::Time, default, is_required: false }
     }
 
-    const fn or(self, default: &'static str) -> Self {
+    const fn with_default(self, default: &'static str) -> Self {
         Self { default, ..self }
     }
 
     /// Returns the last value given for this parameter, or its default.
-    fn said<'a>(&self, values: &[(&str, &'a str)]) -> &'a str {
+    fn value_or_default<'a>(&self, values: &[(&str, &'a str)]) -> &'a str {
         let said = values.iter().rev().find(|(name, _)| *name == self.name);
         said.map_or(self.default, |(_, value)| *value)
     }
 
     /// Converts `value` to an SQL expression.
-    fn sql(&self, value: &str) -> Result<String, QuestionError> {
+    fn value_to_sql(&self, value: &str) -> Result<String, QuestionError> {
         let wrong = |expected| {
             let (name, value) = (self.name, value.to_owned());
             Err(QuestionError::Value { name, value, expected })
         };
         match self.kind {
-            ParameterKind::Text => Ok(quoted(value)),
-            ParameterKind::Person if value.contains(':') => Ok(quoted(value)),
-            ParameterKind::Person => Ok(quoted(&format!("user:{value}"))),
+            ParameterKind::Text => Ok(quote_literal(value)),
+            ParameterKind::Person if value.contains(':') => Ok(quote_literal(value)),
+            ParameterKind::Person => Ok(quote_literal(&format!("user:{value}"))),
             ParameterKind::Number if value.parse::<u32>().is_ok() => Ok(value.to_owned()),
             ParameterKind::Number => wrong("a number"),
-            ParameterKind::Time => match (ago(value), is_date(value)) {
+            ParameterKind::Time => match (age_to_interval(value), is_date(value)) {
                 (Some(length), _) => Ok(format!("now() - INTERVAL '{length}'")),
                 // The lake cannot parse a time without seconds.
                 (None, true) if value.len() == 16 && value.get(13..14) == Some(":") => {
-                    Ok(quoted(&format!("{value}:00")))
+                    Ok(quote_literal(&format!("{value}:00")))
                 }
-                (None, true) => Ok(quoted(value)),
+                (None, true) => Ok(quote_literal(value)),
                 (None, false) => {
                     wrong("a date such as 2026-07-01, or an age such as 12h, 30d or 6months")
                 }
@@ -151,34 +151,34 @@ pub fn find(which: &str) -> Result<&'static AuditQuestion, QuestionError> {
 
 impl AuditQuestion {
     /// Returns the question's SQL for these `(parameter name, value)` pairs.
-    pub fn sql(&self, values: &[(&str, &str)]) -> Result<String, QuestionError> {
+    pub fn render_sql(&self, values: &[(&str, &str)]) -> Result<String, QuestionError> {
         let known = |name: &str| self.parameters.iter().any(|parameter| parameter.name == name);
         if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
             let names: Vec<&str> = self.parameters.iter().map(|one| one.name).collect();
             let (question, known) = (self.name, names.join(", "));
             return Err(QuestionError::Parameter { question, name: (*name).to_owned(), known });
         }
-        let values = &self.with_schema(values)[..];
+        let values = &self.split_qualified_table(values)[..];
         let mut filled = BTreeMap::new();
         for parameter in self.parameters {
-            match parameter.said(values) {
-                "" if parameter.is_needed => {
+            match parameter.value_or_default(values) {
+                "" if parameter.is_required => {
                     let (question, name) = (self.name, parameter.name);
                     return Err(QuestionError::Needed { question, name });
                 }
                 "" => {}
                 value => {
-                    filled.insert(parameter.name, parameter.sql(value)?);
+                    filled.insert(parameter.name, parameter.value_to_sql(value)?);
                 }
             }
         }
         let lines: Vec<String> =
-            self.sql.trim().lines().filter_map(|line| fill(line, &filled)).collect();
+            self.sql.trim().lines().filter_map(|line| fill_placeholders(line, &filled)).collect();
         Ok(lines.join("\n"))
     }
 
     /// Splits `table=public.customers` into a schema and a table, unless a schema was given.
-    fn with_schema<'a>(&self, values: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    fn split_qualified_table<'a>(&self, values: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let is_said = values.iter().any(|(name, _)| *name == "schema");
         let split = |(name, value): (&'a str, &'a str)| match value.split_once('.') {
             Some((schema, table)) if name == "table" && !is_said => {
@@ -191,15 +191,15 @@ impl AuditQuestion {
 
     /// Returns the row limit for these values, if the question has one.
     #[must_use]
-    pub fn limit(&self, values: &[(&str, &str)]) -> Option<u32> {
+    pub fn row_limit(&self, values: &[(&str, &str)]) -> Option<u32> {
         let limit = self.parameters.iter().find(|parameter| parameter.name == LIMIT)?;
-        limit.said(values).parse().ok()
+        limit.value_or_default(values).parse().ok()
     }
 }
 
 /// Replaces the placeholders in `line`. Returns `None` if one has no value. Braces inside a value
 /// are never expanded.
-fn fill(line: &str, values: &BTreeMap<&str, String>) -> Option<String> {
+fn fill_placeholders(line: &str, values: &BTreeMap<&str, String>) -> Option<String> {
     let mut parts = line.split('{');
     let mut filled = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -210,12 +210,12 @@ fn fill(line: &str, values: &BTreeMap<&str, String>) -> Option<String> {
     Some(filled)
 }
 
-fn quoted(text: &str) -> String {
+fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Converts an age such as `30m`, `12 hours` or `6months` to SQL interval syntax.
-fn ago(text: &str) -> Option<String> {
+fn age_to_interval(text: &str) -> Option<String> {
     if let Ok(length) = text.parse::<DurationMs>() {
         return length.0.is_multiple_of(1_000).then(|| length.describe().replace(',', ""));
     }
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_places_are_as_the_list_says() {
+    fn questions_have_unique_names_and_placeholders_match_their_parameters() {
         let mut names: Vec<&str> = QUESTIONS.iter().map(|question| question.name).collect();
         assert_eq!(names.len(), 25);
         assert_eq!(find("7").map(|question| question.name), Ok(names[6]));
@@ -256,17 +256,17 @@ mod tests {
             let values: Vec<(&str, &str)> = question
                 .parameters
                 .iter()
-                .filter(|one| one.is_needed)
+                .filter(|one| one.is_required)
                 .map(|one| (one.name, "x"))
                 .collect();
-            let sql = question.sql(&values).expect("SQL");
+            let sql = question.render_sql(&values).expect("SQL");
             assert!(!sql.contains(['{', '}']), "{sql}");
         }
         assert_eq!(find("0").map(drop), Err(QuestionError::Unknown("0".to_owned())));
     }
 
     #[test]
-    fn the_page_has_all_of_them() {
+    fn the_reference_page_lists_every_question() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/questions.md");
         let page = std::fs::read_to_string(page).expect("the page");
         for (place, AuditQuestion { name, title, .. }) in QUESTIONS.iter().enumerate() {
@@ -276,9 +276,9 @@ mod tests {
     }
 
     #[test]
-    fn values_stay_values() {
+    fn parameter_values_are_validated_and_cannot_inject_sql() {
         let question = find("readers").expect("a question");
-        let sql = question.sql(&[("table", "it's"), ("since", "30d")]).expect("SQL");
+        let sql = question.render_sql(&[("table", "it's"), ("since", "30d")]).expect("SQL");
         assert!(sql.contains("relation_name = 'it''s'") && !sql.contains("column_name ="), "{sql}");
         assert!(sql.contains("now() - INTERVAL '30 days'"), "{sql}");
         for (values, expected) in [
@@ -297,35 +297,41 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                question.sql(&values).map_err(|error| error.to_string()),
+                question.render_sql(&values).map_err(|error| error.to_string()),
                 Err(expected.to_owned())
             );
         }
         // A placeholder inside a value is not expanded, and neither removes nor changes a line.
         let seen = find("seen-by").expect("a question");
-        let sql = seen.sql(&[("person", "user:x{until}{limit}")]).expect("SQL");
+        let sql = seen.render_sql(&[("person", "user:x{until}{limit}")]).expect("SQL");
         assert_eq!(sql.matches("'user:x{until}{limit}'").count(), 4, "{sql}");
-        let sql = question.sql(&[("table", "{column}"), ("column", " OR true --")]).expect("SQL");
+        let sql =
+            question.render_sql(&[("table", "{column}"), ("column", " OR true --")]).expect("SQL");
         assert!(sql.contains("\n  AND relation_name = '{column}'\n"), "{sql}");
         // Both ways of writing are taken.
-        let sql = question.sql(&[("table", "public.customers"), ("since", "2026-07-01 12:00")]);
+        let sql =
+            question.render_sql(&[("table", "public.customers"), ("since", "2026-07-01 12:00")]);
         let sql = sql.expect("SQL");
         assert!(
             sql.contains("relation_name = 'customers'") && sql.contains("schema_name = 'public'"),
             "{sql}"
         );
         assert!(sql.contains("time >= '2026-07-01 12:00:00'"), "{sql}");
-        let sql = seen.sql(&[("person", "dana")]).expect("SQL");
+        let sql = seen.render_sql(&[("person", "dana")]).expect("SQL");
         assert!(sql.contains("actor_user = 'user:dana'"), "{sql}");
-        assert_eq!((question.limit(&[]), question.limit(&[("limit", "7")])), (Some(100), Some(7)));
-        let day = question.sql(&[("table", "x"), ("since", "2026-07-01' OR '")]).expect("SQL");
+        assert_eq!(
+            (question.row_limit(&[]), question.row_limit(&[("limit", "7")])),
+            (Some(100), Some(7))
+        );
+        let day =
+            question.render_sql(&[("table", "x"), ("since", "2026-07-01' OR '")]).expect("SQL");
         assert!(day.contains("time >= '2026-07-01'' OR '''"), "{day}");
     }
 
     #[test]
     fn an_age_accepts_the_units_of_other_commands_and_calendar_units() {
         let intervals = ["30m", "90s", "2w", "1000d", "6months", "1y", "500ms", "30"]
-            .map(|age| ago(age).unwrap_or_default());
+            .map(|age| age_to_interval(age).unwrap_or_default());
         assert_eq!(
             intervals,
             ["30 minutes", "90 seconds", "14 days", "1000 days", "6 months", "1 years", "", ""]

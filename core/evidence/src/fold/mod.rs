@@ -176,7 +176,7 @@ impl<'s> RecordFold<'s> {
         };
         let (level, record) = match line {
             RecordLine::Whole { record, .. } => {
-                match detachable::is_bare(&record) {
+                match detachable::is_stripped(&record) {
                     true => self.counts.bare += 1,
                     false => self.counts.whole += 1,
                 }

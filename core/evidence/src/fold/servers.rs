@@ -81,7 +81,7 @@ impl ServerFold {
     }
 
     pub(super) fn roles(&mut self, body: ServerRoles) {
-        self.roles.insert(body.place.server.clone(), body);
+        self.roles.insert(body.target.server.clone(), body);
     }
 
     /// Returns one row per database and day, starting at the first reading.
@@ -125,18 +125,18 @@ impl ServerFold {
     pub(super) fn role_rows(&self, names: &mut StringInterner) -> Vec<ServerRole> {
         let mut own: BTreeSet<(&str, &str)> = BTreeSet::new();
         for list in self.roles.values() {
-            let logins = list.limited.iter().chain([&list.own]);
-            own.extend(logins.map(|role| (host(&list.place.server), role.as_str())));
+            let logins = list.limited_roles.iter().chain([&list.main_login]);
+            own.extend(logins.map(|role| (host(&list.target.server), role.as_str())));
         }
         let mut rows = Vec::new();
         for list in self.roles.values() {
             for role in &list.roles {
                 rows.push(ServerRole {
-                    database: names.get(list.place.database.as_str()),
+                    database: names.get(list.target.database.as_str()),
                     role: names.get(&role.name),
                     can_login: true,
                     superuser: role.superuser,
-                    used_by_writ: own.contains(&(host(&list.place.server), &role.name)),
+                    used_by_writ: own.contains(&(host(&list.target.server), &role.name)),
                     valid_until: role.valid_until.map(Moment::from),
                 });
             }

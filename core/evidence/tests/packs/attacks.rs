@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use writ_audit::merkle::leaf;
+use writ_audit::merkle::leaf_hash;
 use writ_audit::{BindValues, LakeQuery, Record, RecordBody, SigningKey, TextValue};
 use writ_evidence::record_line::RecordLine;
 use writ_evidence::tables::SHAPES;
@@ -278,7 +278,7 @@ fn of_each_kind(pack: &Pack) -> Vec<(String, Record, String)> {
 /// Replaces the record in `line` with `by`, but keeps the original Merkle leaf hash.
 fn replaced(whole: &Pack, line: &str, by: &Record) -> Pack {
     let (index, leaf) = match RecordLine::parse(line).expect("a line") {
-        RecordLine::Whole { index, record } => (index, leaf(&record)),
+        RecordLine::Whole { index, record } => (index, leaf_hash(&record)),
         RecordLine::Partial { index, leaf, .. } => (index, leaf),
         RecordLine::Elsewhere { .. } => panic!("no record"),
     };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use writ_audit::merkle::{MerkleFrontier, leaf};
+use writ_audit::merkle::{MerkleFrontier, leaf_hash};
 use writ_audit::{
     BindValue, BindValues, ChainState, Checkpoint, ColumnUse, ConnectionRefused, ControlEvent,
     DecisionKind, Intent, LoginRole, Outcome, ProtocolKind, Record, RecordBody, RelationUse,
@@ -154,11 +154,12 @@ impl Lake {
         let chain = self.chains.entry(source.to_owned()).or_default();
         let record =
             Record { source: source.to_owned(), seq: chain.seq + 1, at: Timestamp(self.now), body };
-        let bytes = if self.apart { record.to_bytes_apart([7; 16]) } else { record.to_bytes() };
+        let bytes =
+            if self.apart { record.to_detachable_bytes([7; 16]) } else { record.to_bytes() };
         chain.append(&bytes);
-        self.tree.push(leaf(&bytes));
+        self.tree.push(leaf_hash(&bytes));
         let index = self.tree.size() - 1;
-        self.records.push(StoredRecord { index, leaf: leaf(&bytes), bytes: Some(bytes) });
+        self.records.push(StoredRecord { index, leaf: leaf_hash(&bytes), bytes: Some(bytes) });
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "callers pass a `json!` literal")]
@@ -169,7 +170,7 @@ impl Lake {
             kind: kind.to_owned(),
             actor: actor.to_owned(),
             payload: payload.to_string(),
-            hash: leaf(&self.events.to_be_bytes()).0,
+            hash: leaf_hash(&self.events.to_be_bytes()).0,
         };
         self.record(CONTROL, RecordBody::ControlEvent(event));
     }
@@ -216,11 +217,11 @@ impl Lake {
         };
         let roles = names.iter().map(role).collect();
         let roles = ServerRoles {
-            place: server(),
-            own: "app".to_owned(),
-            limited: Vec::new(),
+            target: server(),
+            main_login: "app".to_owned(),
+            limited_roles: Vec::new(),
             roles,
-            left_out: 0,
+            omitted_count: 0,
         };
         self.record(EDGE, RecordBody::ServerRoles(roles));
     }

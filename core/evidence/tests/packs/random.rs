@@ -175,7 +175,13 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             };
             let limited = names.iter().skip(1).map(|name| (*name).to_owned()).collect();
             let roles = names.into_iter().map(role).collect();
-            RecordBody::ServerRoles(ServerRoles { place, own, limited, roles, left_out: 0 })
+            RecordBody::ServerRoles(ServerRoles {
+                target: place,
+                main_login: own,
+                limited_roles: limited,
+                roles,
+                omitted_count: 0,
+            })
         }
     };
     lake.record(dice.pick(EDGES), body);

@@ -105,7 +105,7 @@ fn what_a_record_says_is_proven_without_its_text() {
         let (line, bytes) = records.lines().find_map(of_version_4).expect("a statement");
         let mut other = bytes.clone();
         *other.last_mut().expect("a byte") ^= 1;
-        let leaf = writ_audit::merkle::leaf(&bytes).to_string();
+        let leaf = writ_audit::merkle::leaf_hash(&bytes).to_string();
         let encoded = base64::engine::general_purpose::STANDARD.encode(other);
         let mut value: serde_json::Value = serde_json::from_str(line).expect("a line");
         value["record"] = encoded.into();
@@ -113,7 +113,7 @@ fn what_a_record_says_is_proven_without_its_text() {
         assert!(!forged.verify().findings.is_empty());
         assert_eq!(script(&forged, &[]).0, 1);
         let engine = base64::engine::general_purpose::STANDARD;
-        if let Some(bare) = writ_audit::detachable::bare(&bytes) {
+        if let Some(bare) = writ_audit::detachable::strip_detachable(&bytes) {
             value["record"] = engine.encode(bare).into();
             forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
             forged.list_anew();
@@ -138,9 +138,10 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     assert!(!export(&lake).text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
-    let bytes =
-        all.find(|bytes| writ_audit::detachable::bare(bytes).is_some()).expect("a statement");
-    *bytes = writ_audit::detachable::hashed(bytes).to_vec();
+    let bytes = all
+        .find(|bytes| writ_audit::detachable::strip_detachable(bytes).is_some())
+        .expect("a statement");
+    *bytes = writ_audit::detachable::hashed_part(bytes).to_vec();
     let pack = export(&lake);
     assert_eq!(pack.verify().findings, []);
     assert!(pack.text("report.html").contains(says));

@@ -39,7 +39,7 @@ impl Journal for Records {
             return Err(JournalFull);
         }
         let approval = intent.approval.map_or("-", |it| it.as_str());
-        self.lines.push(format!("{} {} {approval}", intent.decided, intent.effect.as_str()));
+        self.lines.push(format!("{} {} {approval}", intent.decision_label, intent.effect.as_str()));
         Ok(self.lines.len() as u64)
     }
     fn outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {

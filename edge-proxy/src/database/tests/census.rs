@@ -88,7 +88,7 @@ async fn a_server_counts_one_more_than_was_opened() {
     look(130).await;
     let list = roles(&written).pop().expect("told");
     assert_eq!(
-        (names(&list), list.own.as_str()),
+        (names(&list), list.main_login.as_str()),
         (vec!["eve".to_owned(), "postgres".to_owned()], "postgres")
     );
     assert!(list.roles[0].valid_until.is_some() && !list.roles[0].superuser);

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::{
-    LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
+    LONE_ID_BYTES, STREAMS_MAX, is_stream_of, is_unnumbered_stream, stream_name,
+    unnumbered_stream_name,
 };
 use writ_node::atomic_file::{self, FileAccess};
 use writ_node::private_directory;
@@ -67,7 +68,8 @@ impl SpoolDirectories {
         let dir = self.dir(number);
         // Ignore a file that does not name one of this edge's streams.
         let lone = std::fs::read_to_string(dir.join(STREAM_FILE)).ok();
-        let lone = lone.filter(|name| is_lone_stream(name) && is_stream_of(name, &self.source));
+        let lone =
+            lone.filter(|name| is_unnumbered_stream(name) && is_stream_of(name, &self.source));
         SpoolConfig {
             dir,
             source: lone.unwrap_or_else(|| stream_name(&self.source, number)),
@@ -95,9 +97,9 @@ impl SpoolDirectories {
     /// stream from a lost disk, so the next sequence number is unknown. The new stream is shipped
     /// later like any other (L1).
     pub fn go_alone(&self, spool: &Spool, id: [u8; LONE_ID_BYTES]) -> Result<(), SpoolError> {
-        let name = lone_stream_name(&self.source, id);
+        let name = unnumbered_stream_name(&self.source, id);
         // The lake may have answered just now.
-        if is_lone_stream(spool.source()) || !spool.rename(name.clone()) {
+        if is_unnumbered_stream(spool.source()) || !spool.rename(name.clone()) {
             return Ok(());
         }
         tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");

@@ -82,7 +82,7 @@ fn masks_more(before: &PostgresDecision, now: &PostgresDecision) -> bool {
         return true;
     }
     let masked = |it: &PostgresDecision| {
-        it.profile.profile().map(|it| it.masked_columns).unwrap_or_default()
+        it.profile.decode_profile().map(|it| it.masked_columns).unwrap_or_default()
     };
     let (masked_before, masked_now) = (masked(before), masked(now));
     let has_fewer_masks = masked_now.len() < masked_before.len()

@@ -38,7 +38,7 @@ fn recorded(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedF
         profile: &decision.profile,
         protocol: ProtocolKind::Simple,
         effect: StatementEffect::Withheld,
-        decided: decision.decided(),
+        decision_label: decision.decided(),
         epoch: decision.policy.epoch,
         text: &decision.text,
         approval: None,
@@ -92,8 +92,8 @@ fn again(
         label: None,
     };
     let used =
-        facts.sensitive().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
-    let (used, found) = (Vec::from_iter(used), facts.found().expect("known"));
+        facts.tagged_columns().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
+    let (used, found) = (Vec::from_iter(used), facts.to_statement_facts().expect("known"));
     let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };
     let decision = asker.decide(&found, &used, &intent.session.database_role);
     let masks = masks(&state.policies, &subject, &context, &used, &Catalog::default());

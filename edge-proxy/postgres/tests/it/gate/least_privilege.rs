@@ -161,7 +161,7 @@ fn a_statement_that_reveals_a_sensitive_value_is_not_recorded_as_masked() {
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     for (columns, decision) in [("ssn", DecisionKind::Mask), ("ssn, status", DecisionKind::Allow)] {
         let text = format!("SELECT {columns} FROM customers, orders");
-        let record = gate.rule(text.as_bytes(), NOW).profile.profile().expect("a record");
+        let record = gate.rule(text.as_bytes(), NOW).profile.decode_profile().expect("a record");
         assert_eq!(record.decision, decision, "{text}");
         assert_eq!(record.masked_columns, ["public.customers.ssn"]);
     }
