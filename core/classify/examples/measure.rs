@@ -25,7 +25,7 @@ struct Score {
 }
 
 impl Score {
-    fn add(&mut self, expected: Option<&str>, given: Option<&str>, cells: usize) {
+    fn add_column(&mut self, expected: Option<&str>, given: Option<&str>, cells: usize) {
         self.columns += 1;
         self.cells += cells;
         match (expected, given) {
@@ -40,19 +40,19 @@ impl Score {
         }
     }
 
-    fn share(part: usize, rest: usize) -> f64 {
+    fn fraction(part: usize, rest: usize) -> f64 {
         if part + rest == 0 { 1.0 } else { part as f64 / (part + rest) as f64 }
     }
 
-    fn line(&self) -> String {
+    fn format_row(&self) -> String {
         let (precision, recall) =
-            (Self::share(self.right, self.false_tags), Self::share(self.right, self.missed));
-        let both = Self::share(2 * self.right, self.false_tags + self.missed);
+            (Self::fraction(self.right, self.false_tags), Self::fraction(self.right, self.missed));
+        let both = Self::fraction(2 * self.right, self.false_tags + self.missed);
         format!("{} | {precision:.3} | {recall:.3} | {both:.3}", self.columns)
     }
 }
 
-fn samples(table: &Value) -> Option<Vec<(ColumnSample, &Value)>> {
+fn parse_samples(table: &Value) -> Option<Vec<(ColumnSample, &Value)>> {
     let relation = table["table"].as_str()?;
     let columns = table["columns"].as_array()?.iter().map(|column| {
         let type_name = column["type"].as_str()?;
@@ -64,7 +64,7 @@ fn samples(table: &Value) -> Option<Vec<(ColumnSample, &Value)>> {
                 column: column["name"].as_str()?.to_owned(),
             },
             type_name: type_name.to_owned(),
-            type_category: category(type_name),
+            type_category: type_category(type_name),
             values: values.filter_map(|v| v.as_str().map(str::to_owned)).collect(),
             null_fraction: 0.0,
         };
@@ -74,7 +74,7 @@ fn samples(table: &Value) -> Option<Vec<(ColumnSample, &Value)>> {
 }
 
 /// Returns the `pg_type.typcategory` of the types used here.
-fn category(type_name: &str) -> char {
+fn type_category(type_name: &str) -> char {
     match type_name {
         "int4" | "int8" | "numeric" | "float8" => 'N',
         "date" | "timestamptz" => 'D',
@@ -96,11 +96,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (mut bytes, mut columns, mut seconds) = (0_usize, 0_usize, 0.0);
     for line in text.lines() {
         let table: Value = serde_json::from_str(line)?;
-        let labelled = samples(&table).ok_or("a table without the expected fields")?;
+        let labelled = parse_samples(&table).ok_or("a table without the expected fields")?;
         let plain: Vec<ColumnSample> = labelled.iter().map(|(s, _)| s.clone()).collect();
-        let start = ran_seconds();
+        let start = thread_cpu_seconds();
         let findings = classify_table(&plain);
-        seconds += ran_seconds() - start;
+        seconds += thread_cpu_seconds() - start;
         columns += plain.len();
         for ((sample, column), finding) in labelled.iter().zip(&findings) {
             bytes += sample.values.iter().map(String::len).sum::<usize>();
@@ -109,7 +109,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let group = column["group"].as_str().unwrap_or_default();
             let naming = table["naming"].as_str().unwrap_or_default();
             let key = (group.to_owned(), naming.to_owned());
-            scores.entry(key).or_default().add(expected, given, sample.values.len());
+            scores.entry(key).or_default().add_column(expected, given, sample.values.len());
             if misses && expected != given {
                 let examples: Vec<&String> = sample.values.iter().take(3).collect();
                 eprintln!(
@@ -119,19 +119,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
-    report(&scores);
+    print_scores(&scores);
     println!();
     println!(
         "{columns} columns of {bytes} bytes in {seconds:.2} s: {:.1} MB/s, {:.2} ms a column",
         bytes as f64 / 1e6 / seconds,
         seconds * 1e3 / columns as f64
     );
-    texts(&fs::read_to_string(format!("{directory}/texts.jsonl"))?, misses)?;
-    look_alike_cells(&text, misses)
+    measure_free_text(&fs::read_to_string(format!("{directory}/texts.jsonl"))?, misses)?;
+    measure_false_positives(&text, misses)
 }
 
 /// Prints the scanner's accuracy and speed on free text.
-fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
+fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
     let mut scores: BTreeMap<String, Score> = BTreeMap::new();
     let (mut clean, mut dirty) = (Vec::new(), Vec::new());
@@ -140,8 +140,11 @@ fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
         let text = labelled["text"].as_str().unwrap_or_default().to_owned();
         let expected = labelled["label"].as_str();
         let found = scanner.find(text.as_bytes()).next().map(|found| found.kind.as_str());
-        scores.entry(expected.unwrap_or("clean").to_owned()).or_default().add(expected, found, 1);
-        scores.entry("all".to_owned()).or_default().add(expected, found, 1);
+        scores
+            .entry(expected.unwrap_or("clean").to_owned())
+            .or_default()
+            .add_column(expected, found, 1);
+        scores.entry("all".to_owned()).or_default().add_column(expected, found, 1);
         if misses && expected != found {
             eprintln!("text: expected {expected:?}, found {found:?}: {text:?}");
         }
@@ -150,7 +153,7 @@ fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     println!("\n| texts with | number | precision | recall | F1 |");
     println!("|---|---|---|---|---|");
     for (kind, score) in scores.iter().filter(|(kind, _)| *kind != "clean") {
-        println!("| {kind} | {} |", score.line());
+        println!("| {kind} | {} |", score.format_row());
     }
     if let Some(clean) = scores.get("clean") {
         println!(
@@ -167,35 +170,38 @@ fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     println!("|---|---|");
     let prose: Vec<String> =
         clean.iter().filter(|text| !text.contains(|c: char| c.is_ascii_digit())).cloned().collect();
-    println!("| clean prose | {:.0} |", speed(&scanner, &prose));
-    println!("| clean, of log lines full of numbers and ids | {:.0} |", speed(&scanner, &clean));
-    println!("| one text in ten with a find | {:.0} |", speed(&scanner, &tenth));
+    println!("| clean prose | {:.0} |", scan_mb_per_second(&scanner, &prose));
+    println!(
+        "| clean, of log lines full of numbers and ids | {:.0} |",
+        scan_mb_per_second(&scanner, &clean)
+    );
+    println!("| one text in ten with a find | {:.0} |", scan_mb_per_second(&scanner, &tenth));
     Ok(())
 }
 
 /// Returns this thread's CPU time, in seconds. Other load on the machine does not affect it.
-fn ran_seconds() -> f64 {
+fn thread_cpu_seconds() -> f64 {
     let schedule = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanoseconds = schedule.split(' ').next().and_then(|n| n.parse::<f64>().ok());
     nanoseconds.unwrap_or(0.0) / 1e9
 }
 
 /// Returns the scanner's median throughput, in megabytes per second of CPU time.
-fn speed(scanner: &Scanner, texts: &[String]) -> f64 {
+fn scan_mb_per_second(scanner: &Scanner, texts: &[String]) -> f64 {
     const ROUNDS: usize = 7;
     const BYTES_MIN: usize = 32_000_000;
     let bytes: usize = texts.iter().map(String::len).sum();
     let repeats = BYTES_MIN / bytes.max(1) + 1;
     let mut rates: Vec<f64> = (0..ROUNDS)
         .map(|_| {
-            let start = ran_seconds();
+            let start = thread_cpu_seconds();
             let mut finds = 0;
             for _ in 0..repeats {
                 finds +=
                     texts.iter().map(|text| scanner.find(text.as_bytes()).count()).sum::<usize>();
             }
             std::hint::black_box(finds);
-            (bytes * repeats) as f64 / 1e6 / (ran_seconds() - start)
+            (bytes * repeats) as f64 / 1e6 / (thread_cpu_seconds() - start)
         })
         .collect();
     rates.sort_by(f64::total_cmp);
@@ -203,12 +209,14 @@ fn speed(scanner: &Scanner, texts: &[String]) -> f64 {
 }
 
 /// Prints how many cells of non-sensitive columns the scanner would mask.
-fn look_alike_cells(tables: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
+fn measure_false_positives(tables: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
     let (mut cells, mut found) = (0_usize, 0_usize);
     for line in tables.lines() {
         let table: Value = serde_json::from_str(line)?;
-        for (sample, column) in samples(&table).ok_or("a table without the expected fields")? {
+        for (sample, column) in
+            parse_samples(&table).ok_or("a table without the expected fields")?
+        {
             if column["group"] != "look-alike" {
                 continue;
             }
@@ -230,11 +238,11 @@ fn look_alike_cells(tables: &str, misses: bool) -> Result<(), Box<dyn std::error
     Ok(())
 }
 
-fn report(scores: &BTreeMap<(String, String), Score>) {
+fn print_scores(scores: &BTreeMap<(String, String), Score>) {
     println!("| columns | names | number | precision | recall | F1 |");
     println!("|---|---|---|---|---|---|");
     for ((group, naming), score) in scores.iter().filter(|(key, _)| key.0 != "look-alike") {
-        println!("| {group} | {naming} | {} |", score.line());
+        println!("| {group} | {naming} | {} |", score.format_row());
     }
     println!();
     println!("| look-alikes | columns | cells | cells masked | of 10,000 |");

@@ -4,7 +4,7 @@
 //! scanner cannot find a name or an address in them, but a key or a whole value can show one. A
 //! sampled value may be cut off, so the documents are not parsed.
 
-use crate::column::{ColumnAssessment, percent};
+use crate::column::{ColumnAssessment, percent_matching};
 use crate::detectors::{formats, person_names};
 use crate::name_hints;
 use crate::tags::DataCategory;
@@ -26,8 +26,9 @@ pub(crate) fn is_document(text: &str) -> bool {
 }
 
 /// Returns a verdict if the keys or the values of `documents` show personal data.
-pub(crate) fn judge(documents: &[&str]) -> Option<ColumnAssessment> {
-    let category = |text: &str| name_hints::tag(text).filter(|kind| kind.is_about_people());
+pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
+    let category =
+        |text: &str| name_hints::suggested_category(text).filter(|kind| kind.is_about_people());
     let names_field = |part: DocumentPart<'_>| match part {
         DocumentPart::Key(key) => category(key).is_some(),
         DocumentPart::Value(_) => false,
@@ -38,13 +39,15 @@ pub(crate) fn judge(documents: &[&str]) -> Option<ColumnAssessment> {
         matches!(part, DocumentPart::Value(value) if !value.contains(' ')
             && !matches!(category(value), None | Some(DataCategory::Email | DataCategory::Phone)))
     };
-    let is_person = |part: DocumentPart<'_>| matches!(part, DocumentPart::Value(it) if person_names::whole_name(it) || formats::street(it));
+    let is_person = |part: DocumentPart<'_>| matches!(part, DocumentPart::Value(it) if person_names::is_known_full_name(it) || formats::is_street_address(it));
     let has = |test: &dyn Fn(DocumentPart<'_>) -> bool| {
-        documents.iter().any(|document| parts(document).into_iter().any(test))
+        documents.iter().any(|document| split_keys_and_values(document).into_iter().any(test))
     };
     let reason = if has(&names_field) || has(&is_field_name) {
         "a key in a sampled document suggests personal data"
-    } else if percent(documents, |it| parts(it).into_iter().any(is_person)) >= PERSONAL_PERCENT {
+    } else if percent_matching(documents, |it| split_keys_and_values(it).into_iter().any(is_person))
+        >= PERSONAL_PERCENT
+    {
         "the sampled documents contain names or addresses"
     } else {
         return None;
@@ -52,9 +55,9 @@ pub(crate) fn judge(documents: &[&str]) -> Option<ColumnAssessment> {
     Some(ColumnAssessment::Is(DataCategory::FreeText, 70, reason.to_owned()))
 }
 
-fn parts(document: &str) -> Vec<DocumentPart<'_>> {
+fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
     if document.starts_with("---") {
-        return document.lines().skip(1).flat_map(yaml_line).collect();
+        return document.lines().skip(1).flat_map(parse_yaml_line).collect();
     }
     let mut parts = Vec::new();
     if document.starts_with('<') {
@@ -77,7 +80,7 @@ fn parts(document: &str) -> Vec<DocumentPart<'_>> {
 }
 
 /// Returns the key and the value of `key: value`, `key:` or `- value`.
-fn yaml_line(line: &str) -> Vec<DocumentPart<'_>> {
+fn parse_yaml_line(line: &str) -> Vec<DocumentPart<'_>> {
     let line = line.trim_start_matches([' ', '-', ':']);
     let (key, value) = line.split_once(':').unwrap_or(("", line));
     vec![DocumentPart::Key(key), DocumentPart::Value(value.trim_matches([' ', '"', '\'']))]

@@ -9,7 +9,7 @@ use crate::tags::DataCategory;
 static SCANNER: LazyLock<Scanner> = LazyLock::new(Scanner::new);
 
 /// Returns the most sensitive category found in `text`.
-pub(crate) fn find(text: &str) -> Option<DataCategory> {
+pub(crate) fn most_sensitive_category(text: &str) -> Option<DataCategory> {
     let mut worst = None;
     for found in SCANNER.find(text.as_bytes()) {
         match found.kind {
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_what_is_hidden() {
+    fn personal_data_and_secrets_are_found_in_free_text() {
         for (text, kind) in [
             ("customer asked us to call +49 170 1234567 back", DataCategory::FreeText),
             ("call (415) 555-2671 after lunch", DataCategory::FreeText),
@@ -44,12 +44,12 @@ mod tests {
             (r#"{"password": "corr3ct-horse"}"#, DataCategory::Key),
             ("Authorization: Bearer abcdef0123456789abcdef", DataCategory::Key),
         ] {
-            assert_eq!(find(text), Some(kind), "{text}");
+            assert_eq!(most_sensitive_category(text), Some(kind), "{text}");
         }
     }
 
     #[test]
-    fn leaves_the_harmless_alone() {
+    fn harmless_free_text_has_no_category() {
         for text in [
             "order ORD-2024-000123 shipped with 1Z999AA10123456784",
             "customer 4532015112830366123 did not answer", // a long id, no word beside it
@@ -60,7 +60,7 @@ mod tests {
             "id 550e8400-e29b-41d4-a716-446655440000, version 10.2.14",
             "icon@2x.png is missing",
         ] {
-            assert_eq!(find(text), None, "{text}");
+            assert_eq!(most_sensitive_category(text), None, "{text}");
         }
     }
 }

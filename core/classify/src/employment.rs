@@ -3,7 +3,7 @@
 
 use writ_model::ColumnRef;
 
-use crate::name_hints::{ends_with_any, has_any, words};
+use crate::name_hints::{ends_with_any, has_listed_word, split_words};
 use crate::tags::DataCategory;
 
 /// Words in the name of a schema or table about employees.
@@ -36,26 +36,27 @@ pub(crate) enum EmployeeLink {
 }
 
 /// Returns the category and reason of a column. `type_category` is that of `pg_type`.
-pub(crate) fn category(
+pub(crate) fn employment_category(
     column: &ColumnRef,
     type_category: char,
     link: EmployeeLink,
 ) -> Option<(DataCategory, &'static str)> {
-    let (name, table) = (words(&column.column), words(&column.relation));
-    let is_named = has_any(&table, PERSONNEL) || has_any(&words(&column.schema), PERSONNEL);
+    let (name, table) = (split_words(&column.column), split_words(&column.relation));
+    let is_named = has_listed_word(&table, PERSONNEL)
+        || has_listed_word(&split_words(&column.schema), PERSONNEL);
     if !is_named && link == EmployeeLink::None || ends_with_any(&name, "id year count at on by") {
         return None;
     }
     let has_pay = match link {
-        EmployeeLink::ForeignKey => !has_any(&table, BUSINESS_TABLES),
-        EmployeeLink::None | EmployeeLink::Salary => has_any(&table, PAY_TABLES),
+        EmployeeLink::ForeignKey => !has_listed_word(&table, BUSINESS_TABLES),
+        EmployeeLink::None | EmployeeLink::Salary => has_listed_word(&table, PAY_TABLES),
     };
-    let is_pay = has_any(&name, COMPENSATION)
-        || has_pay && has_any(&name, AMOUNTS)
-        || has_any(&table, PAY_TABLES) && has_any(&name, PAY_CHANGES);
-    let is_assessment = has_any(&name, ASSESSMENTS)
-        || has_any(&name, DEPARTURES) && has_any(&name, "reason cause notes")
-        || has_any(&table, ASSESSMENT_TABLES) && has_any(&name, FINDINGS);
+    let is_pay = has_listed_word(&name, COMPENSATION)
+        || has_pay && has_listed_word(&name, AMOUNTS)
+        || has_listed_word(&table, PAY_TABLES) && has_listed_word(&name, PAY_CHANGES);
+    let is_assessment = has_listed_word(&name, ASSESSMENTS)
+        || has_listed_word(&name, DEPARTURES) && has_listed_word(&name, "reason cause notes")
+        || has_listed_word(&table, ASSESSMENT_TABLES) && has_listed_word(&name, FINDINGS);
     if type_category == 'N' && is_pay {
         Some((DataCategory::Salary, "compensation in a table about employees"))
     } else if matches!(type_category, 'N' | 'S' | 'E' | 'B') && is_assessment {

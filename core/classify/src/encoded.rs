@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
-use crate::column::{ColumnAssessment, percent};
+use crate::column::{ColumnAssessment, percent_matching};
 use crate::tags::DataCategory;
 use crate::{documents, embedded};
 
@@ -18,14 +18,16 @@ const ENCODED_PERCENT: usize = 80;
 const INFLATED_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns a verdict if the values are encoded.
-pub(crate) fn judge(values: &[&str]) -> Option<ColumnAssessment> {
-    let is_sensitive = |bytes: Vec<u8>| embedded::find(&printable(&bytes)).is_some();
-    let has_sensitive = |v: &&str| decoded(v).chain(percent_decoded(v)).any(is_sensitive);
+pub(crate) fn assess_encoded(values: &[&str]) -> Option<ColumnAssessment> {
+    let is_sensitive =
+        |bytes: Vec<u8>| embedded::most_sensitive_category(&printable_text(&bytes)).is_some();
+    let has_sensitive =
+        |v: &&str| candidate_decodings(v).chain(percent_decode(v)).any(is_sensitive);
     if values.iter().any(has_sensitive) {
-        return Some(sensitive());
+        return Some(sensitive_assessment());
     }
-    let is_text = |value: &str| decoded(value).any(|bytes| is_text(&bytes));
-    (percent(values, is_text) >= ENCODED_PERCENT)
+    let is_text = |value: &str| candidate_decodings(value).any(|bytes| is_text(&bytes));
+    (percent_matching(values, is_text) >= ENCODED_PERCENT)
         .then(|| {
             ColumnAssessment::Is(
                 DataCategory::Unclassified,
@@ -33,21 +35,23 @@ pub(crate) fn judge(values: &[&str]) -> Option<ColumnAssessment> {
                 "the values are encoded text".to_owned(),
             )
         })
-        .or_else(|| embedded(values))
+        .or_else(|| assess_encoded_parts(values))
 }
 
 /// Returns a verdict if a part of a value, such as a field of a document, is encoded text with something sensitive in it.
-pub(crate) fn embedded(values: &[&str]) -> Option<ColumnAssessment> {
+pub(crate) fn assess_encoded_parts(values: &[&str]) -> Option<ColumnAssessment> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/-_".contains(c);
     let parts = values.iter().flat_map(|value| value.split(is_separator));
-    let mut texts = parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(decoded);
+    let mut texts =
+        parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(candidate_decodings);
     let is_sensitive = |bytes: Vec<u8>| {
-        let text = printable(&bytes);
+        let text = printable_text(&bytes);
         let is_document = str::from_utf8(&bytes).is_ok_and(documents::is_document);
-        (is_document || is_text(&bytes)) && embedded::find(&text).is_some()
-            || is_document && documents::judge(&[&String::from_utf8_lossy(&bytes)]).is_some()
+        (is_document || is_text(&bytes)) && embedded::most_sensitive_category(&text).is_some()
+            || is_document
+                && documents::assess_documents(&[&String::from_utf8_lossy(&bytes)]).is_some()
     };
-    texts.any(is_sensitive).then(sensitive)
+    texts.any(is_sensitive).then(sensitive_assessment)
 }
 
 /// Returns whether a value of a domain or a composite type is printed like `bytea` or `tsvector`, or has such a field.
@@ -55,7 +59,7 @@ pub(crate) fn is_undecodable(value: &str) -> bool {
     value.contains("\\x") || value.starts_with('\'')
 }
 
-fn sensitive() -> ColumnAssessment {
+fn sensitive_assessment() -> ColumnAssessment {
     ColumnAssessment::Is(
         DataCategory::FreeText,
         80,
@@ -63,7 +67,7 @@ fn sensitive() -> ColumnAssessment {
     )
 }
 
-fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {
+fn candidate_decodings(value: &str) -> impl Iterator<Item = Vec<u8>> {
     // PostgreSQL's `encode` breaks Base64 into lines.
     let value = value.trim_start_matches("\\x").trim_end_matches('=').replace(['\n', '\r'], "");
     let all = [
@@ -71,11 +75,11 @@ fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {
         STANDARD_NO_PAD.decode(&value).or_else(|_| URL_SAFE_NO_PAD.decode(&value)).ok(),
     ];
     let all = all.into_iter().flatten().filter(move |_| value.len() >= ENCODED_BYTES_MIN);
-    all.map(|bytes| inflated(&bytes).unwrap_or(bytes))
+    all.map(|bytes| decompress_prefix(&bytes).unwrap_or(bytes))
 }
 
 /// Decompresses the start of zlib or gzip data.
-fn inflated(bytes: &[u8]) -> Option<Vec<u8>> {
+fn decompress_prefix(bytes: &[u8]) -> Option<Vec<u8>> {
     let compressed = match bytes {
         [0x78, 0x01 | 0x5e | 0x9c | 0xda, rest @ ..] => rest,
         // A header without optional fields.
@@ -89,7 +93,7 @@ fn inflated(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn percent_decoded(value: &str) -> Option<Vec<u8>> {
+fn percent_decode(value: &str) -> Option<Vec<u8>> {
     let (first, escaped) = value.split_once('%')?;
     let mut bytes = first.as_bytes().to_vec();
     for part in escaped.split('%') {
@@ -101,7 +105,7 @@ fn percent_decoded(value: &str) -> Option<Vec<u8>> {
 }
 
 /// Returns the readable parts of serialized data.
-fn printable(bytes: &[u8]) -> String {
+fn printable_text(bytes: &[u8]) -> String {
     bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { ' ' }).collect()
 }
 

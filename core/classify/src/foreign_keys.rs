@@ -19,9 +19,9 @@ const SURE_PERCENT: u8 = 70;
 ///
 /// Uncertain columns are unchanged: `unclassified` columns stay masked, and low-confidence columns
 /// stay screened. Creating a foreign key must not remove either protection.
-pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
+pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) {
     let pairs: Vec<(ColumnRef, ColumnRef)> =
-        catalog.behind().keys.iter().flat_map(|key| ends(key, catalog)).collect();
+        catalog.behind().keys.iter().flat_map(|key| key_column_pairs(key, catalog)).collect();
     let places: HashMap<ColumnRef, usize> =
         findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
     tag_employee_records(findings, &places, catalog);
@@ -32,8 +32,8 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
             let (Some(&here), Some(&there)) = (places.get(here), places.get(there)) else {
                 continue;
             };
-            settled |= carry(findings, here, there, "it is referenced by");
-            settled |= carry(findings, there, here, "it references");
+            settled |= copy_tag_if_harmless(findings, here, there, "it is referenced by");
+            settled |= copy_tag_if_harmless(findings, there, here, "it references");
         }
         if !settled {
             return;
@@ -49,7 +49,7 @@ fn tag_employee_records(
 ) {
     let is_salary = |it: &&ColumnClassification| {
         it.tag.as_ref().is_some_and(|tag| tag.as_str() == DataCategory::Salary.as_str())
-            && name_hints::people(&it.column.relation)
+            && name_hints::suggests_people_table(&it.column.relation)
     };
     let salaries = findings.iter().filter(is_salary);
     let tables = salaries.filter_map(|it| catalog.relation(&it.column.schema, &it.column.relation));
@@ -63,8 +63,12 @@ fn tag_employee_records(
     let tables = is_about_employees.into_iter().filter(|(_, is)| *is);
     for table in tables.filter_map(|(oid, _)| catalog.relation_by_oid(oid)) {
         for column in &table.columns {
-            let name = reference(table, &column.name);
-            let found = employment::category(&name, column.type_category, EmployeeLink::ForeignKey);
+            let name = column_ref(table, &column.name);
+            let found = employment::employment_category(
+                &name,
+                column.type_category,
+                EmployeeLink::ForeignKey,
+            );
             let finding = places.get(&name).and_then(|at| findings.get_mut(*at));
             if let (Some((kind, reason)), Some(finding)) =
                 (found, finding.filter(|it| it.tag.is_none()))
@@ -77,20 +81,20 @@ fn tag_employee_records(
     }
 }
 
-fn reference(relation: &Relation, column: &str) -> ColumnRef {
+fn column_ref(relation: &Relation, column: &str) -> ColumnRef {
     let (schema, relation) = (relation.schema.clone(), relation.name.clone());
     ColumnRef { schema, relation, column: column.to_owned() }
 }
 
 /// Returns the pairs of referencing and referenced columns of a foreign key.
-fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
+fn key_column_pairs(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
     let tables = (catalog.relation_by_oid(key.relation), catalog.relation_by_oid(key.referenced));
     let (RelationConstraintKind::Foreign, (Some(from), Some(to))) = (key.kind, tables) else {
         return Vec::new();
     };
     let named = |relation: &Relation, number: i16| {
         let column = relation.columns.iter().find(|column| column.number == number)?;
-        Some(reference(relation, &column.name))
+        Some(column_ref(relation, &column.name))
     };
     let numbers = key.columns.iter().zip(&key.referenced_columns);
     numbers.filter_map(|(a, b)| Some((named(from, *a)?, named(to, *b)?))).collect()
@@ -98,7 +102,12 @@ fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRe
 
 /// Copies the tag at `from` to the column at `to` if that column is harmless with high confidence.
 /// Returns true if it did.
-fn carry(findings: &mut [ColumnClassification], from: usize, to: usize, how: &str) -> bool {
+fn copy_tag_if_harmless(
+    findings: &mut [ColumnClassification],
+    from: usize,
+    to: usize,
+    how: &str,
+) -> bool {
     let certain = |tag: &Tag| tag.as_str() != DataCategory::Unclassified.as_str();
     let Some(source) = findings.get(from).filter(|f| f.tag.as_ref().is_some_and(certain)).cloned()
     else {

@@ -22,8 +22,8 @@ mod table_context;
 mod tags;
 
 pub use column::classify;
-pub use detectors::person_names::names_of_people;
-pub use foreign_keys::follow_keys;
+pub use detectors::person_names::find_person_names;
+pub use foreign_keys::propagate_tags;
 pub use scan::{ScanMatch, ScanMatches, Scanner};
 pub use table::classify_table;
 pub use tags::DataCategory;

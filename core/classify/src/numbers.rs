@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::column::{ColumnAssessment, percent, valued};
+use crate::column::{ColumnAssessment, percent_matching, value_assessment};
 use crate::detectors::{checksums, formats, national_ids};
 use crate::tags::DataCategory;
 
@@ -18,84 +18,101 @@ const HEALTH_PERCENT: usize = 97;
 /// The minimum number of distinct values for a check that 10% of random numbers pass.
 const CHANCE_VALUES_MIN: usize = 8;
 
-fn distinct(values: &[&str]) -> usize {
+fn distinct_count(values: &[&str]) -> usize {
     values.iter().collect::<BTreeSet<_>>().len()
 }
 
 /// Detects identity numbers in a text column, using the scheme that matches the most values.
-pub(crate) fn identities(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
-    let named = hint == Some(DataCategory::NationalId);
-    let least = if named { FORM_PERCENT } else { CHECKED_PERCENT };
-    if !named && distinct(values) < CHANCE_VALUES_MIN {
-        return None;
-    }
-    best(values, least, |scheme, v| scheme.fits(v, named))
-        .map(|(scheme, found)| told(scheme, found, hint))
-}
-
-/// Detects identity numbers in a numeric column, which drops leading zeros.
-pub(crate) fn identity_numbers(
+pub(crate) fn detect_text_ids(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
     let named = hint == Some(DataCategory::NationalId);
-    if !named && distinct(values) < CHANCE_VALUES_MIN {
+    let least = if named { FORM_PERCENT } else { CHECKED_PERCENT };
+    if !named && distinct_count(values) < CHANCE_VALUES_MIN {
         return None;
     }
-    best(values, CHECKED_PERCENT, |scheme, v| scheme.fits_number(v, named))
-        .map(|(scheme, found)| told(scheme, found, hint))
+    best_matching_scheme(values, least, |scheme, v| scheme.matches_text(v, named))
+        .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
 }
 
-fn told(
+/// Detects identity numbers in a numeric column, which drops leading zeros.
+pub(crate) fn detect_numeric_ids(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let named = hint == Some(DataCategory::NationalId);
+    if !named && distinct_count(values) < CHANCE_VALUES_MIN {
+        return None;
+    }
+    best_matching_scheme(values, CHECKED_PERCENT, |scheme, v| scheme.matches_numeric(v, named))
+        .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
+}
+
+fn national_id_assessment(
     scheme: &national_ids::IdentityScheme,
     found: usize,
     hint: Option<DataCategory>,
 ) -> ColumnAssessment {
-    valued(DataCategory::NationalId, found, &format!("pass the check of a {}", scheme.name), hint)
+    value_assessment(
+        DataCategory::NationalId,
+        found,
+        &format!("pass the check of a {}", scheme.name),
+        hint,
+    )
 }
 
-fn best(
+fn best_matching_scheme(
     values: &[&str],
     least: usize,
     fits: impl Fn(&national_ids::IdentityScheme, &str) -> bool,
 ) -> Option<(&'static national_ids::IdentityScheme, usize)> {
-    national_ids::schemes()
-        .filter(|scheme| possible(values, |v| fits(scheme, v)))
-        .map(|scheme| (scheme, percent(values, |v| fits(scheme, v))))
+    national_ids::all_schemes()
+        .filter(|scheme| any_first_values_match(values, |v| fits(scheme, v)))
+        .map(|scheme| (scheme, percent_matching(values, |v| fits(scheme, v))))
         .filter(|(_, found)| *found >= least)
         .max_by_key(|(_, found)| *found)
 }
 
 /// Returns true if any of the first values match. This rules out most schemes cheaply.
-fn possible(values: &[&str], fits: impl Fn(&str) -> bool) -> bool {
+fn any_first_values_match(values: &[&str], fits: impl Fn(&str) -> bool) -> bool {
     const FIRST: usize = 10;
     values.iter().take(FIRST).any(|v| fits(v))
 }
 
 /// Detects categories that have a distinctive format.
-pub(crate) fn forms(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
-    let different = distinct(values);
+pub(crate) fn detect_by_format(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let different = distinct_count(values);
     let proven = |kind| hint == Some(kind) || different >= CHANCE_VALUES_MIN;
-    let found = percent(values, formats::mac);
+    let found = percent_matching(values, formats::is_mac_address);
     if found >= FORM_PERCENT {
-        return Some(valued(DataCategory::Mac, found, "are MAC addresses", hint));
+        return Some(value_assessment(DataCategory::Mac, found, "are MAC addresses", hint));
     }
-    let found = percent(values, formats::position);
+    let found = percent_matching(values, formats::is_lat_long);
     if found >= FORM_PERCENT
         && (hint == Some(DataCategory::Location) || different >= CHANCE_VALUES_MIN)
     {
-        return Some(valued(DataCategory::Location, found, "are geographic positions", hint));
+        return Some(value_assessment(
+            DataCategory::Location,
+            found,
+            "are geographic positions",
+            hint,
+        ));
     }
-    let found = percent(values, checksums::nhs_number);
+    let found = percent_matching(values, checksums::is_nhs_number);
     if found >= HEALTH_PERCENT && proven(DataCategory::HealthRecord) {
-        return Some(valued(
+        return Some(value_assessment(
             DataCategory::HealthRecord,
             found,
             "pass the check of NHS numbers",
             hint,
         ));
     }
-    let found = percent(values, formats::bic);
-    (found >= CHECKED_PERCENT && proven(DataCategory::BankAccount))
-        .then(|| valued(DataCategory::BankAccount, found, "are bank identifier codes", hint))
+    let found = percent_matching(values, formats::is_bic);
+    (found >= CHECKED_PERCENT && proven(DataCategory::BankAccount)).then(|| {
+        value_assessment(DataCategory::BankAccount, found, "are bank identifier codes", hint)
+    })
 }

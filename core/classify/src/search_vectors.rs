@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::column::{can_be_read, type_name};
+use crate::column::{base_type_name, is_text_or_document};
 use crate::{ColumnFinding, ColumnSample, embedded};
 
 /// The minimum number of sampled vectors. A wrong verdict is costly, because results of this type
@@ -13,26 +13,26 @@ const VECTORS_MIN: usize = 100;
 const EXPLAINED_PERCENT: usize = 90;
 
 /// Removes the tag of each such column, if no other column of the table has a tag.
-pub(crate) fn release(samples: &[ColumnSample], findings: &mut [ColumnFinding]) {
-    let is_vector = |sample: &ColumnSample| type_name(sample) == "tsvector";
+pub(crate) fn untag_harmless_vectors(samples: &[ColumnSample], findings: &mut [ColumnFinding]) {
+    let is_vector = |sample: &ColumnSample| base_type_name(sample) == "tsvector";
     let is_harmless = samples.iter().zip(&*findings).all(|(sample, finding)| {
         finding.tag.as_ref().is_none_or(|tag| is_vector(sample) && tag.as_str() == "unclassified")
     });
     if !is_harmless || !samples.iter().any(is_vector) {
         return;
     }
-    let texts = samples.iter().filter(|it| can_be_read(it)).flat_map(|it| &it.values);
+    let texts = samples.iter().filter(|it| is_text_or_document(it)).flat_map(|it| &it.values);
     let words = texts.flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
     let words: BTreeSet<String> = words.map(str::to_lowercase).collect();
     for (sample, finding) in samples.iter().zip(findings).filter(|(it, _)| is_vector(it)) {
-        if sample.values.len() >= VECTORS_MIN && consists_of(&sample.values, &words) {
+        if sample.values.len() >= VECTORS_MIN && are_lexemes_from_words(&sample.values, &words) {
             (finding.tag, finding.confidence_percent) = (None, 70);
             "a search vector of the table's harmless columns".clone_into(&mut finding.reason);
         }
     }
 }
 
-fn consists_of(vectors: &[String], words: &BTreeSet<String>) -> bool {
+fn are_lexemes_from_words(vectors: &[String], words: &BTreeSet<String>) -> bool {
     let lexemes: BTreeSet<&str> =
         vectors.iter().flat_map(|vector| vector.split('\'').skip(1).step_by(2)).collect();
     let is_stem = |part: &str| {
@@ -43,5 +43,5 @@ fn consists_of(vectors: &[String], words: &BTreeSet<String>) -> bool {
     let explained =
         lexemes.iter().filter(|it| it.split(|c: char| !c.is_alphanumeric()).all(is_stem));
     explained.count() * 100 >= lexemes.len() * EXPLAINED_PERCENT
-        && lexemes.iter().all(|lexeme| embedded::find(lexeme).is_none())
+        && lexemes.iter().all(|lexeme| embedded::most_sensitive_category(lexeme).is_none())
 }

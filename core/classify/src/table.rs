@@ -4,7 +4,8 @@
 use writ_model::ColumnRef;
 
 use crate::column::{
-    ColumnAssessment, can_be_read, finding, judge, percent, suggests_a_person, type_name, values,
+    ColumnAssessment, assess_column, base_type_name, build_finding, is_text_or_document,
+    name_or_id_hint, non_empty_values, percent_matching,
 };
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
@@ -22,9 +23,10 @@ const FEW_VALUES_PERCENT: u8 = 60;
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     let judged: Vec<(&ColumnSample, ColumnAssessment)> =
-        samples.iter().map(|s| (s, judge(s))).collect();
+        samples.iter().map(|s| (s, assess_column(s))).collect();
     let personal = judged.iter().any(|(s, j)| {
-        matches!(j, ColumnAssessment::Is(kind, ..) if kind.is_about_people()) || names_a_person(s)
+        matches!(j, ColumnAssessment::Is(kind, ..) if kind.is_about_people())
+            || is_person_name_column(s)
     });
     let kind = |(_, judged): &(_, ColumnAssessment)| match judged {
         ColumnAssessment::Is(kind, ..) => Some(*kind),
@@ -36,88 +38,101 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
         kinds: judged.iter().filter_map(kind).collect(),
     };
     let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
-        let found = decide(sample, judged, personal);
+        let found = assessment_to_finding(sample, judged, personal);
         let is_open = found
             .tag
             .as_ref()
             .is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
-        match is_open.then(|| table_context::category(sample, &table)).flatten() {
-            Some((kind, reason)) => finding(&sample.column, Some(kind), 70, reason.to_owned()),
+        match is_open.then(|| table_context::category_from_context(sample, &table)).flatten() {
+            Some((kind, reason)) => {
+                build_finding(&sample.column, Some(kind), 70, reason.to_owned())
+            }
             None => found,
         }
     };
     let mut findings: Vec<ColumnFinding> = judged.into_iter().map(in_table).collect();
-    search_vectors::release(samples, &mut findings);
+    search_vectors::untag_harmless_vectors(samples, &mut findings);
     findings
 }
 
-fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> ColumnFinding {
+fn assessment_to_finding(
+    sample: &ColumnSample,
+    judged: ColumnAssessment,
+    personal: bool,
+) -> ColumnFinding {
     let column = &sample.column;
-    let few = can_be_read(sample) && values(sample).len() < JUDGED_VALUES_MIN;
-    let name_says = if few { suggests_a_person(sample) } else { None };
+    let few = is_text_or_document(sample) && non_empty_values(sample).len() < JUDGED_VALUES_MIN;
+    let name_says = if few { name_or_id_hint(sample) } else { None };
     match judged {
-        ColumnAssessment::Is(DataCategory::Location, ..) if !personal && is_shared(sample) => {
+        ColumnAssessment::Is(DataCategory::Location, ..)
+            if !personal && has_shared_locations(sample) =>
+        {
             let reason =
                 "locations shared by many rows, in a table without personal data".to_owned();
-            finding(column, None, 70, reason)
+            build_finding(column, None, 70, reason)
         }
         ColumnAssessment::Is(kind, confidence, reason) => {
-            finding(column, Some(kind), confidence, reason)
+            build_finding(column, Some(kind), confidence, reason)
         }
-        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if names_a_person(sample) => {
+        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_)
+            if is_person_name_column(sample) =>
+        {
             let reason = "a name in a table of people".to_owned();
-            finding(column, Some(DataCategory::Name), 75, reason)
+            build_finding(column, Some(DataCategory::Name), 75, reason)
         }
         ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if name_says.is_some() => {
             let reason =
                 "suggested by the column name, with too few values to rule it out".to_owned();
-            finding(column, name_says, FEW_VALUES_PERCENT, reason)
+            build_finding(column, name_says, FEW_VALUES_PERCENT, reason)
         }
-        ColumnAssessment::Harmless(..) if is_pay(sample) => {
+        ColumnAssessment::Harmless(..) if is_payroll_amount(sample) => {
             let reason = "an amount in a payroll table".to_owned();
-            finding(column, Some(DataCategory::Salary), 70, reason)
+            build_finding(column, Some(DataCategory::Salary), 70, reason)
         }
-        ColumnAssessment::Harmless(..) if personal && birthdays(sample) => {
+        ColumnAssessment::Harmless(..) if personal && has_likely_birth_dates(sample) => {
             let reason =
                 "dates distributed like birth dates, and the table has personal data".to_owned();
-            finding(column, Some(DataCategory::BirthDate), 65, reason)
+            build_finding(column, Some(DataCategory::BirthDate), 65, reason)
         }
         ColumnAssessment::Harmless(confidence, reason) if few => {
             let confidence = confidence.min(FEW_VALUES_PERCENT);
-            finding(column, None, confidence, format!("{reason} (small sample)"))
+            build_finding(column, None, confidence, format!("{reason} (small sample)"))
         }
         ColumnAssessment::Harmless(confidence, reason) => {
-            finding(column, None, confidence, reason.to_owned())
+            build_finding(column, None, confidence, reason.to_owned())
         }
         ColumnAssessment::Unsure(_)
-            if personal && name_hints::words(&column.column).iter().any(|w| w == "city") =>
+            if personal && name_hints::split_words(&column.column).iter().any(|w| w == "city") =>
         {
-            finding(
+            build_finding(
                 column,
                 Some(DataCategory::Address),
                 60,
                 "a city, and the table has personal data".to_owned(),
             )
         }
-        ColumnAssessment::Unsure(_) if is_bookkeeping(sample) => {
+        ColumnAssessment::Unsure(_) if is_migration_metadata(sample) => {
             let reason = "metadata of a migration tool".to_owned();
-            finding(column, None, FEW_VALUES_PERCENT, reason)
+            build_finding(column, None, FEW_VALUES_PERCENT, reason)
         }
-        ColumnAssessment::Unsure(_) if is_job_or_company(column) => {
-            finding(column, None, FEW_VALUES_PERCENT, "a job title or a company's name".to_owned())
-        }
+        ColumnAssessment::Unsure(_) if is_job_or_company(column) => build_finding(
+            column,
+            None,
+            FEW_VALUES_PERCENT,
+            "a job title or a company's name".to_owned(),
+        ),
         ColumnAssessment::Unsure(reason) if personal => {
             let reason = format!("{reason}, and the table has personal data");
-            finding(column, Some(DataCategory::Unclassified), 50, reason)
+            build_finding(column, Some(DataCategory::Unclassified), 50, reason)
         }
-        ColumnAssessment::Unsure(reason) => finding(column, None, 30, reason.to_owned()),
+        ColumnAssessment::Unsure(reason) => build_finding(column, None, 30, reason.to_owned()),
     }
 }
 
 fn is_job_or_company(column: &ColumnRef) -> bool {
-    let name = name_hints::words(&column.column);
+    let name = name_hints::split_words(&column.column);
     match name.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["title" | "position"] => name_hints::people(&column.relation),
+        ["title" | "position"] => name_hints::suggests_people_table(&column.relation),
         ["job" | "contact" | "position", "title"]
         | ["company" | "organization" | "organisation" | "employer"]
         | ["company" | "organization" | "organisation" | "employer", "name"] => true,
@@ -126,9 +141,9 @@ fn is_job_or_company(column: &ColumnRef) -> bool {
 }
 
 /// Returns true if many rows share few locations, which suggests warehouses rather than people.
-fn is_shared(sample: &ColumnSample) -> bool {
+fn has_shared_locations(sample: &ColumnSample) -> bool {
     const SHARED_ROWS_MIN: usize = 4;
-    let values = values(sample);
+    let values = non_empty_values(sample);
     let distinct = values.iter().collect::<std::collections::BTreeSet<_>>().len();
     values.len() >= JUDGED_VALUES_MIN && distinct * SHARED_ROWS_MIN <= values.len()
 }
@@ -151,41 +166,41 @@ const NAME_ABROAD: [&str; 12] = [
 
 /// Returns true if this is the `name` column of a table of people, unless a large sample
 /// contradicts it.
-fn names_a_person(sample: &ColumnSample) -> bool {
-    let words = name_hints::words(&sample.column.column);
+fn is_person_name_column(sample: &ColumnSample) -> bool {
+    let words = name_hints::split_words(&sample.column.column);
     let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_ABROAD.contains(&only.as_str()));
-    let values = values(sample);
+    let values = non_empty_values(sample);
     plain
         && matches!(sample.type_category, 'S' | 'U')
-        && name_hints::people(&sample.column.relation)
+        && name_hints::suggests_people_table(&sample.column.relation)
         && (values.len() < JUDGED_VALUES_MIN
-            || percent(&values, |v| {
-                person_names::whole_name_form(v) || person_names::single_name_form(v)
+            || percent_matching(&values, |v| {
+                person_names::has_full_name_format(v) || person_names::has_single_name_format(v)
             }) >= 50)
 }
 
 /// Returns true if this is an amount in a payroll table. Integers could be years or keys, so they
 /// count only if over 90% exceed any year and the column name does not suggest a key.
-fn is_pay(sample: &ColumnSample) -> bool {
+fn is_payroll_amount(sample: &ColumnSample) -> bool {
     const YEARS_END: u64 = 2_100;
     let amounts = || {
-        let values = values(sample);
+        let values = non_empty_values(sample);
         let large = |value: &str| value.parse::<u64>().is_ok_and(|value| value > YEARS_END);
         !values.is_empty()
-            && !name_hints::harmless(&sample.column.column)
-            && percent(&values, large) > 90
+            && !name_hints::suggests_harmless(&sample.column.column)
+            && percent_matching(&values, large) > 90
     };
-    let is_amount = match type_name(sample).as_str() {
+    let is_amount = match base_type_name(sample).as_str() {
         "numeric" | "money" | "real" | "double precision" | "float4" | "float8" => true,
         "integer" | "bigint" | "int4" | "int8" => amounts(),
         _ => false,
     };
-    is_amount && name_hints::pay(&sample.column.relation)
+    is_amount && name_hints::suggests_payroll(&sample.column.relation)
 }
 
 /// Returns true if the column is migration metadata. The migration tool looks up its rows by these
 /// values.
-fn is_bookkeeping(sample: &ColumnSample) -> bool {
+fn is_migration_metadata(sample: &ColumnSample) -> bool {
     const COLUMNS: [(&str, &[&str]); 5] = [
         ("projects", &["project", "uri"]),
         ("changes", &["change_id", "script_hash", "change", "project"]),
@@ -200,9 +215,9 @@ fn is_bookkeeping(sample: &ColumnSample) -> bool {
     schema == "sqitch" && COLUMNS.iter().any(is_one)
 }
 
-fn birthdays(sample: &ColumnSample) -> bool {
+fn has_likely_birth_dates(sample: &ColumnSample) -> bool {
     let timed = sample.type_name.starts_with("time");
     !timed
         && matches!(sample.type_category, 'D' | 'S')
-        && dates::look_like_birthdays(&values(sample))
+        && dates::look_like_birthdays(&non_empty_values(sample))
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::column::{from_a_short_list, percent, type_name, values};
+use crate::column::{base_type_name, has_low_cardinality, non_empty_values, percent_matching};
 use crate::detectors::dates;
 use crate::employment::{self, EmployeeLink};
-use crate::name_hints::{ends_with_any, has_any};
+use crate::name_hints::{ends_with_any, has_listed_word};
 use crate::tags::DataCategory;
 use crate::{ColumnSample, name_hints};
 
@@ -54,41 +54,51 @@ pub(crate) struct TableContext {
 
 /// Returns the category and reason for a column in which nothing was detected without the table's
 /// context.
-pub(crate) fn category(
+pub(crate) fn category_from_context(
     sample: &ColumnSample,
     table: &TableContext,
 ) -> Option<(DataCategory, &'static str)> {
-    let (name, relation) =
-        (name_hints::words(&sample.column.column), name_hints::words(&sample.column.relation));
-    let values = values(sample);
-    let of_people = table.is_personal || name_hints::people(&sample.column.relation);
-    let is_word = |v: &str| has_any(&[v.to_lowercase()], GENDERS);
+    let (name, relation) = (
+        name_hints::split_words(&sample.column.column),
+        name_hints::split_words(&sample.column.relation),
+    );
+    let values = non_empty_values(sample);
+    let of_people = table.is_personal || name_hints::suggests_people_table(&sample.column.relation);
+    let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDERS);
     let has_salary = table.kinds.contains(&DataCategory::Salary);
     let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
-    let of_cards = table.kinds.contains(&DataCategory::Card) || has_any(&relation, CARD);
-    if has_any(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
+    let of_cards = table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD);
+    if has_listed_word(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
         Some((DataCategory::Nationality, "suggested by the column name"))
-    } else if of_people && (has_any(&name, GENDER) || percent(&values, is_word) >= 80) {
+    } else if of_people
+        && (has_listed_word(&name, GENDER) || percent_matching(&values, is_word) >= 80)
+    {
         Some((DataCategory::Gender, "a gender in a table of people"))
-    } else if let Some(found) = employment::category(&sample.column, sample.type_category, link) {
+    } else if let Some(found) =
+        employment::employment_category(&sample.column, sample.type_category, link)
+    {
         Some(found)
-    } else if name_hints::people(&sample.column.relation) && is_user_name(sample, &name) {
+    } else if name_hints::suggests_people_table(&sample.column.relation)
+        && is_user_name(sample, &name)
+    {
         Some((DataCategory::Name, "a user name in a table of people"))
     } else if table.has_personal_keys
         && sample.type_category == 'S'
         && ends_with_any(&name, "value")
     {
         Some((DataCategory::FreeText, "values under keys that suggest personal data"))
-    } else if has_any(&name, EXPIRY) && (has_any(&name, CARD) || of_cards) && !is_store_card(sample)
+    } else if has_listed_word(&name, EXPIRY)
+        && (has_listed_word(&name, CARD) || of_cards)
+        && !is_store_card(sample)
     {
         Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
     } else if is_token(sample, &relation, &name, &values) {
         Some((DataCategory::Key, "a token in a table of sessions or tokens"))
     } else if is_one_time_code(&relation, &name, &values) {
         Some((DataCategory::Password, "a one-time code in a table about logins"))
-    } else if is_condition(sample, &name, &values) {
+    } else if is_health_condition(sample, &name, &values) {
         Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
-    } else if table.is_personal && is_unknown_code(sample, &name, &values) {
+    } else if table.is_personal && could_be_national_id(sample, &name, &values) {
         Some((
             DataCategory::Unclassified,
             "unrecognized fixed-length codes, and the table has personal data",
@@ -99,8 +109,9 @@ pub(crate) fn category(
 }
 
 fn is_store_card(sample: &ColumnSample) -> bool {
-    let words = name_hints::words(&format!("{} {}", sample.column.relation, sample.column.column));
-    has_any(&words, "gift loyalty sim")
+    let words =
+        name_hints::split_words(&format!("{} {}", sample.column.relation, sample.column.column));
+    has_listed_word(&words, "gift loyalty sim")
 }
 
 fn is_user_name(sample: &ColumnSample, name: &[String]) -> bool {
@@ -109,20 +120,25 @@ fn is_user_name(sample: &ColumnSample, name: &[String]) -> bool {
 
 /// Returns true if the values of a column name personal fields, as in a table of keys and values.
 pub(crate) fn holds_personal_keys(sample: &ColumnSample) -> bool {
-    let is_personal = |key: &&str| name_hints::tag(key).is_some_and(DataCategory::is_about_people);
-    ends_with_any(&name_hints::words(&sample.column.column), "key name field attribute property")
-        && values(sample).iter().filter(|key| !key.contains(' ')).any(is_personal)
+    let is_personal =
+        |key: &&str| name_hints::suggested_category(key).is_some_and(DataCategory::is_about_people);
+    ends_with_any(
+        &name_hints::split_words(&sample.column.column),
+        "key name field attribute property",
+    ) && non_empty_values(sample).iter().filter(|key| !key.contains(' ')).any(is_personal)
 }
 
 fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values: &[&str]) -> bool {
-    let of_api_keys = ends_with_any(relation, "key keys") && has_any(relation, "api access");
+    let of_api_keys =
+        ends_with_any(relation, "key keys") && has_listed_word(relation, "api access");
     if !of_api_keys && !ends_with_any(relation, TOKEN_TABLES) {
         return false;
     }
     let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
     // `user_id` refers to something else, and a UUID named `id` is usually just a key.
-    let is_own = name.len() == 1 || has_any(name, "session refresh access");
-    let is_text = sample.type_category == 'S' || (type_name(sample) == "uuid" && name != ["id"]);
+    let is_own = name.len() == 1 || has_listed_word(name, "session refresh access");
+    let is_text =
+        sample.type_category == 'S' || (base_type_name(sample) == "uuid" && name != ["id"]);
     // A rotated token keeps its predecessor under any name, such as `parent`.
     let is_random = |v: &str| {
         v.len() >= RANDOM_BYTES_MIN
@@ -133,41 +149,47 @@ fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values:
         && !ends_with_any(name, "id name")
         && values.len() >= CODE_VALUES_MIN
         && values.iter().collect::<BTreeSet<_>>().len() == values.len()
-        && percent(values, is_random) >= 90;
+        && percent_matching(values, is_random) >= 90;
     is_unnamed_token
-        || is_own && is_text && ends_with_any(name, TOKEN_COLUMNS) && percent(values, is_long) >= 80
+        || is_own
+            && is_text
+            && ends_with_any(name, TOKEN_COLUMNS)
+            && percent_matching(values, is_long) >= 80
 }
 
 fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bool {
     // `country_code` is something else, and the codes of errors repeat.
-    has_any(relation, CODE_TABLES)
+    has_listed_word(relation, CODE_TABLES)
         && !ends_with_any(relation, "types statuses methods roles permissions scopes providers")
         && ends_with_any(name, "code codes nonce pin")
-        && name.chunks(1).all(|word| has_any(word, CODE_WORDS))
+        && name.chunks(1).all(|word| has_listed_word(word, CODE_WORDS))
         && 2 * values.iter().collect::<BTreeSet<_>>().len() >= values.len()
 }
 
-fn is_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
-    let is_medical = has_any(name, "health medical chronic")
-        && has_any(name, "condition conditions issue issues");
+fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+    let is_medical = has_listed_word(name, "health medical chronic")
+        && has_listed_word(name, "condition conditions issue issues");
     if is_medical || ends_with_any(name, HEALTH_COLUMNS) {
         return true;
     }
     // A pharmacy's products and a library's books name conditions too.
-    let relation = name_hints::words(&sample.column.relation);
-    if has_any(&relation, "products product items books articles categories tags departments") {
+    let relation = name_hints::split_words(&sample.column.relation);
+    if has_listed_word(
+        &relation,
+        "products product items books articles categories tags departments",
+    ) {
         return false;
     }
-    let names_one = |v: &str| has_any(&name_hints::words(v), CONDITIONS);
+    let names_one = |v: &str| has_listed_word(&name_hints::split_words(v), CONDITIONS);
     matches!(sample.type_category, 'S' | 'E' | 'A')
-        && match from_a_short_list(values) {
+        && match has_low_cardinality(values) {
             true => values.iter().any(|v| names_one(v)),
-            false => percent(values, names_one) >= 5,
+            false => percent_matching(values, names_one) >= 5,
         }
 }
 
 /// Returns whether the values could be identity numbers of a country that no detector knows.
-fn is_unknown_code(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
     let Some(first) = values.first().filter(|_| values.len() >= CODE_VALUES_MIN) else {
         return false;
     };
@@ -184,12 +206,12 @@ fn is_unknown_code(sample: &ColumnSample, name: &[String], values: &[&str]) -> b
     let has_prefix = prefix.is_some_and(|prefix| values.iter().all(|v| v.starts_with(prefix)));
     let can_hold_one = match sample.type_category {
         'S' => name != ["id"],
-        'N' => type_name(sample).contains("int") && !ends_with_any(name, "id"),
+        'N' => base_type_name(sample).contains("int") && !ends_with_any(name, "id"),
         _ => false,
     };
     can_hold_one
         && !has_prefix
-        && !has_any(name, BUSINESS_CODES)
-        && percent(values, is_code) >= 90
+        && !has_listed_word(name, BUSINESS_CODES)
+        && percent_matching(values, is_code) >= 90
         && 2 * values.iter().collect::<BTreeSet<_>>().len() > values.len()
 }

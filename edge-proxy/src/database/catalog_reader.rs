@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use writ_classify::follow_keys;
+use writ_classify::propagate_tags;
 use writ_edge_postgres::catalog::{
     CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without,
     parse_catalog_after, parse_definitions,
@@ -231,7 +231,7 @@ impl PostgresCatalogSource {
         }
         self.looks = looks;
         let (mut findings, is_classified) = self.examination.of(&catalog);
-        follow_keys(&mut findings, &catalog);
+        propagate_tags(&mut findings, &catalog);
         // Unchanged findings must not create a new view, which would invalidate results cached for
         // the old one.
         let says_so = |view: &Arc<DatabaseView>| {

@@ -51,7 +51,7 @@ impl ValueDetector for SensitiveValueDetector {
     }
 
     fn people(&self, text: &str, each: &mut dyn FnMut(Range<usize>)) {
-        writ_classify::names_of_people(text).into_iter().for_each(each);
+        writ_classify::find_person_names(text).into_iter().for_each(each);
     }
 }
 

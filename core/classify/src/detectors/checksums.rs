@@ -1,7 +1,7 @@
 //! Checksum and format validation for card, account and identity numbers.
 
 /// Returns true if `digits` (ASCII digits only) passes the Luhn check.
-pub(crate) fn luhn(digits: &str) -> bool {
+pub(crate) fn passes_luhn(digits: &str) -> bool {
     let sum: u32 = digits
         .bytes()
         .rev()
@@ -18,14 +18,18 @@ pub(crate) fn luhn(digits: &str) -> bool {
     !digits.is_empty() && sum.is_multiple_of(10)
 }
 
-fn leading(digits: &str, count: usize) -> u32 {
+fn parse_leading_digits(digits: &str, count: usize) -> u32 {
     digits.get(..count).and_then(|d| d.parse().ok()).unwrap_or(0)
 }
 
 /// Returns true if the prefix and length belong to a card scheme. This excludes IMEIs, which also
 /// pass the Luhn check.
-pub(crate) fn card_scheme(digits: &str) -> bool {
-    let (two, three, four) = (leading(digits, 2), leading(digits, 3), leading(digits, 4));
+pub(crate) fn matches_card_scheme(digits: &str) -> bool {
+    let (two, three, four) = (
+        parse_leading_digits(digits, 2),
+        parse_leading_digits(digits, 3),
+        parse_leading_digits(digits, 4),
+    );
     match digits.len() {
         13 => two / 10 == 4,
         14 => (300..=305).contains(&three) || matches!(two, 36 | 38 | 39),
@@ -44,7 +48,7 @@ pub(crate) fn card_scheme(digits: &str) -> bool {
 }
 
 /// Returns the digits of `text` if it consists of digits separated by single spaces or dashes.
-pub(crate) fn grouped_digits(text: &str) -> Option<String> {
+pub(crate) fn strip_digit_separators(text: &str) -> Option<String> {
     let plain = text.chars().all(|c| c.is_ascii_digit() || matches!(c, ' ' | '-'));
     let tidy = !text.contains("  ") && !text.contains("--");
     let ends = text.starts_with(|c: char| c.is_ascii_digit())
@@ -54,18 +58,19 @@ pub(crate) fn grouped_digits(text: &str) -> Option<String> {
 
 /// Returns true if `text` has the length of a card number and passes the Luhn check, regardless of
 /// scheme.
-pub(crate) fn card_luhn(text: &str) -> bool {
-    grouped_digits(text).is_some_and(|d| (12..=19).contains(&d.len()) && luhn(&d))
+pub(crate) fn passes_card_luhn(text: &str) -> bool {
+    strip_digit_separators(text).is_some_and(|d| (12..=19).contains(&d.len()) && passes_luhn(&d))
 }
 
 /// Returns true if `text` is a valid payment card number.
-pub(crate) fn card(text: &str) -> bool {
-    grouped_digits(text).is_some_and(|digits| card_scheme(&digits) && luhn(&digits))
+pub(crate) fn is_card_number(text: &str) -> bool {
+    strip_digit_separators(text)
+        .is_some_and(|digits| matches_card_scheme(&digits) && passes_luhn(&digits))
 }
 
 /// Returns true if `text` has the format of a card number, valid or not.
-pub(crate) fn card_shape(text: &str) -> bool {
-    grouped_digits(text).is_some_and(|digits| (13..=19).contains(&digits.len()))
+pub(crate) fn has_card_format(text: &str) -> bool {
+    strip_digit_separators(text).is_some_and(|digits| (13..=19).contains(&digits.len()))
 }
 
 /// The longest IBAN, in bytes.
@@ -87,7 +92,7 @@ pub(crate) fn iban_length(country: &[u8]) -> Option<usize> {
 }
 
 /// Returns true if `compact` (uppercase letters and digits only) has a valid IBAN checksum.
-pub(crate) fn iban_check(compact: &[u8]) -> bool {
+pub(crate) fn passes_iban_checksum(compact: &[u8]) -> bool {
     let (Some(head), Some(body)) = (compact.get(..4), compact.get(4..)) else { return false };
     let mut remainder = 0_u32;
     for byte in body.iter().chain(head) {
@@ -98,7 +103,7 @@ pub(crate) fn iban_check(compact: &[u8]) -> bool {
 }
 
 /// Returns true if `text` is an IBAN with a valid checksum. Spaces are allowed.
-pub(crate) fn iban(text: &str) -> bool {
+pub(crate) fn is_iban(text: &str) -> bool {
     let compact: Vec<u8> =
         text.bytes().filter(|b| *b != b' ').map(|b| b.to_ascii_uppercase()).collect();
     let (Some(country), Some(digits)) = (compact.get(..2), compact.get(2..4)) else { return false };
@@ -108,12 +113,12 @@ pub(crate) fn iban(text: &str) -> bool {
     length
         && country.iter().all(u8::is_ascii_uppercase)
         && digits.iter().all(u8::is_ascii_digit)
-        && iban_check(&compact)
+        && passes_iban_checksum(&compact)
 }
 
 /// Returns the weighted sum of `digits`, or `None` if the lengths differ or a character is not a
 /// digit.
-fn weighted(digits: &str, weights: &[u32]) -> Option<u32> {
+fn weighted_sum(digits: &str, weights: &[u32]) -> Option<u32> {
     if digits.len() != weights.len() {
         return None;
     }
@@ -121,19 +126,20 @@ fn weighted(digits: &str, weights: &[u32]) -> Option<u32> {
 }
 
 /// Returns true if `digits` is a US bank routing number.
-pub(crate) fn aba_routing(digits: &str) -> bool {
-    let first = leading(digits, 2);
+pub(crate) fn is_aba_routing_number(digits: &str) -> bool {
+    let first = parse_leading_digits(digits, 2);
     let district = (1..=12).contains(&first) || (21..=32).contains(&first);
     district
-        && weighted(digits, &[3, 7, 1, 3, 7, 1, 3, 7, 1]).is_some_and(|sum| sum.is_multiple_of(10))
+        && weighted_sum(digits, &[3, 7, 1, 3, 7, 1, 3, 7, 1])
+            .is_some_and(|sum| sum.is_multiple_of(10))
 }
 
 /// Returns true if `text` is a Chinese resident identity number with a valid check character.
-pub(crate) fn resident_identity(text: &str) -> bool {
+pub(crate) fn is_chinese_resident_id(text: &str) -> bool {
     const WEIGHTS: [u32; 17] = [7, 9, 10, 5, 8, 4, 2, 1, 6, 3, 7, 9, 10, 5, 8, 4, 2];
     let (Some(body), Some(last)) = (text.get(..17), text.get(17..)) else { return false };
     let expected =
-        weighted(body, &WEIGHTS).and_then(|sum| "10X98765432".chars().nth((sum % 11) as usize));
+        weighted_sum(body, &WEIGHTS).and_then(|sum| "10X98765432".chars().nth((sum % 11) as usize));
     let mut last = last.chars();
     expected.is_some()
         && last.next().map(|c| c.to_ascii_uppercase()) == expected
@@ -141,7 +147,7 @@ pub(crate) fn resident_identity(text: &str) -> bool {
 }
 
 /// Returns true if `text` is a Spanish DNI or NIE with a valid check letter.
-pub(crate) fn dni(text: &str) -> bool {
+pub(crate) fn is_spanish_dni(text: &str) -> bool {
     let compact: String =
         text.chars().filter(|c| *c != '-' && *c != ' ').collect::<String>().to_uppercase();
     let (Some(body), Some(letter)) = (compact.get(..8), compact.get(8..)) else { return false };
@@ -158,17 +164,18 @@ pub(crate) fn dni(text: &str) -> bool {
 }
 
 /// Returns true if `text` is a valid British NHS number.
-pub(crate) fn nhs_number(text: &str) -> bool {
-    let Some(digits) = grouped_digits(text) else { return false };
-    weighted(&digits, &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1]).is_some_and(|sum| sum.is_multiple_of(11))
+pub(crate) fn is_nhs_number(text: &str) -> bool {
+    let Some(digits) = strip_digit_separators(text) else { return false };
+    weighted_sum(&digits, &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1])
+        .is_some_and(|sum| sum.is_multiple_of(11))
 }
 
-fn digits_of(text: &str, count: usize) -> Option<&str> {
+fn require_digit_count(text: &str, count: usize) -> Option<&str> {
     (text.len() == count && text.bytes().all(|b| b.is_ascii_digit())).then_some(text)
 }
 
 /// Returns true if `text` is a French social security number with a valid check key.
-pub(crate) fn nir(text: &str) -> bool {
+pub(crate) fn is_french_nir(text: &str) -> bool {
     // Corsica has letters: 2A counts as 19 and 2B as 18.
     let compact: String = text
         .chars()
@@ -178,7 +185,10 @@ pub(crate) fn nir(text: &str) -> bool {
         .replace("2B", "18");
     let (Some(body), Some(key)) = (compact.get(..13), compact.get(13..)) else { return false };
     let sex = body.starts_with(['1', '2']);
-    match (digits_of(body, 13).map(str::parse::<u64>), digits_of(key, 2).map(str::parse::<u64>)) {
+    match (
+        require_digit_count(body, 13).map(str::parse::<u64>),
+        require_digit_count(key, 2).map(str::parse::<u64>),
+    ) {
         (Some(Ok(body)), Some(Ok(key))) => sex && 97 - body % 97 == key,
         _ => false,
     }
@@ -189,22 +199,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_know_right_from_wrong() {
-        assert!(card("4111 1111 1111 1111") && !card("4111 1111 1111 1112"));
-        assert!(card("378282246310005") && !card("356938035643809"), "an IMEI is no card");
-        assert!(iban("DE89 3704 0044 0532 0130 00") && !iban("DE89 3704 0044 0532 0130 01"));
-        assert!(iban("GB82WEST12345698765432") && !iban("") && !iban("ÄÄ89"));
-        assert!(aba_routing("021000021") && !aba_routing("021000022"));
-        assert!(dni("12345678Z") && !dni("12345678A") && dni("X1234567L"));
+    fn checksums_accept_valid_numbers_and_reject_wrong_check_digits() {
+        assert!(is_card_number("4111 1111 1111 1111") && !is_card_number("4111 1111 1111 1112"));
         assert!(
-            resident_identity("11010519491231002X") && !resident_identity("110105194912310021")
+            is_card_number("378282246310005") && !is_card_number("356938035643809"),
+            "an IMEI is no card"
+        );
+        assert!(is_iban("DE89 3704 0044 0532 0130 00") && !is_iban("DE89 3704 0044 0532 0130 01"));
+        assert!(is_iban("GB82WEST12345698765432") && !is_iban("") && !is_iban("ÄÄ89"));
+        assert!(is_aba_routing_number("021000021") && !is_aba_routing_number("021000022"));
+        assert!(
+            is_spanish_dni("12345678Z")
+                && !is_spanish_dni("12345678A")
+                && is_spanish_dni("X1234567L")
+        );
+        assert!(
+            is_chinese_resident_id("11010519491231002X")
+                && !is_chinese_resident_id("110105194912310021")
         );
     }
 
     #[test]
     fn a_tenth_of_random_numbers_pass_luhn() {
         let passing =
-            (0..10_000_u64).filter(|n| luhn(&(n * 7_919 + 1_000_003).to_string())).count();
+            (0..10_000_u64).filter(|n| passes_luhn(&(n * 7_919 + 1_000_003).to_string())).count();
         assert!((800..1_200).contains(&passing), "{passing}");
     }
 }

@@ -16,19 +16,19 @@ const BIRTH_MEDIAN_YEAR_MAX: i32 = 2002;
 const DATES_MIN: usize = 8;
 
 /// Returns the year of `text` if it is a date without a time of day.
-pub(crate) fn year(text: &str) -> Option<i32> {
-    let found = ISO.groups(text).next().or_else(|| YEAR_LAST.groups(text).next())?;
+pub(crate) fn parse_date_year(text: &str) -> Option<i32> {
+    let found = ISO.captures_iter(text).next().or_else(|| YEAR_LAST.captures_iter(text).next())?;
     found.get(1)?.as_str().parse().ok()
 }
 
 /// Returns true if `text` is a date or a timestamp.
 pub(crate) fn is_date(text: &str) -> bool {
-    year(text).is_some() || MOMENT.matches(text)
+    parse_date_year(text).is_some() || MOMENT.matches(text)
 }
 
 /// Returns true if the dates are distributed like birth dates.
 pub(crate) fn look_like_birthdays(values: &[&str]) -> bool {
-    let mut years: Vec<i32> = values.iter().filter_map(|v| year(v)).collect();
+    let mut years: Vec<i32> = values.iter().filter_map(|v| parse_date_year(v)).collect();
     years.sort_unstable();
     let (Some(first), Some(last)) = (years.first(), years.last()) else { return false };
     let median = years.get(years.len() / 2).copied().unwrap_or(i32::MAX);

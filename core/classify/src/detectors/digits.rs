@@ -12,7 +12,7 @@ pub(crate) struct DigitSequence {
 
 impl DigitSequence {
     /// Parses `text` if it consists of digits with single separators between them.
-    pub(crate) fn of(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut digits = Self { values: [0; DIGITS_MAX], count: 0 };
         let mut separated = true;
         for byte in text.bytes() {
@@ -30,7 +30,7 @@ impl DigitSequence {
     }
 
     /// Pads with leading zeros to `count` digits. Numeric columns drop leading zeros.
-    pub(crate) fn padded(self, count: usize) -> Self {
+    pub(crate) fn zero_pad(self, count: usize) -> Self {
         let missing = count.saturating_sub(self.count).min(DIGITS_MAX - self.count);
         let mut padded = Self { values: [0; DIGITS_MAX], count: self.count + missing };
         for (to, from) in padded.values.iter_mut().skip(missing).zip(self.as_slice()) {
@@ -44,28 +44,28 @@ impl DigitSequence {
     }
 
     /// Returns the digits if there are exactly `N`.
-    pub(crate) fn exactly<const N: usize>(&self) -> Option<&[u8; N]> {
+    pub(crate) fn as_array<const N: usize>(&self) -> Option<&[u8; N]> {
         self.as_slice().try_into().ok()
     }
 
     /// Returns the number formed by `count` digits at `start`, or 0 if there are too few.
-    pub(crate) fn number(&self, start: usize, count: usize) -> u64 {
-        number(self.as_slice().get(start..start + count).unwrap_or_default())
+    pub(crate) fn number_at(&self, start: usize, count: usize) -> u64 {
+        digits_to_number(self.as_slice().get(start..start + count).unwrap_or_default())
     }
 }
 
 /// Returns the number formed by `digits`.
-pub(crate) fn number(digits: &[u8]) -> u64 {
+pub(crate) fn digits_to_number(digits: &[u8]) -> u64 {
     digits.iter().fold(0, |n, d| n * 10 + u64::from(*d))
 }
 
 /// Returns the weighted sum of the digits. Digits without a weight are ignored.
-pub(crate) fn weighted(digits: &[u8], weights: &[u32]) -> u32 {
+pub(crate) fn weighted_sum(digits: &[u8], weights: &[u32]) -> u32 {
     digits.iter().zip(weights).map(|(digit, weight)| u32::from(*digit) * weight).sum()
 }
 
 /// Returns true if the digits pass the Luhn check.
-pub(crate) fn luhn(digits: &[u8]) -> bool {
+pub(crate) fn passes_luhn(digits: &[u8]) -> bool {
     let sum: u32 = digits
         .iter()
         .rev()
@@ -80,7 +80,7 @@ pub(crate) fn luhn(digits: &[u8]) -> bool {
 }
 
 /// Returns true if the last digit is the ISO 7064 MOD 11,10 check digit.
-pub(crate) fn iso_7064(digits: &[u8]) -> bool {
+pub(crate) fn passes_iso_7064(digits: &[u8]) -> bool {
     let Some((check, body)) = digits.split_last() else { return false };
     let product = body.iter().fold(10, |product, digit| {
         let sum = (product + u32::from(*digit)) % 10;
@@ -90,6 +90,6 @@ pub(crate) fn iso_7064(digits: &[u8]) -> bool {
 }
 
 /// Returns true if `month` and `day` are in range.
-pub(crate) fn dated(month: u64, day: u64) -> bool {
+pub(crate) fn is_valid_month_day(month: u64, day: u64) -> bool {
     (1..=12).contains(&month) && (1..=31).contains(&day)
 }

@@ -102,7 +102,7 @@ const TOKEN_CHARS_MIN: usize = 32;
 /// The maximum length of a key. Longer values are treated as data.
 const TOKEN_CHARS_MAX: usize = 512;
 
-pub(crate) fn email(v: &str) -> bool {
+pub(crate) fn is_email(v: &str) -> bool {
     EMAIL.matches(v) && !FILE_NAME.matches(v)
 }
 
@@ -111,12 +111,12 @@ fn digit_count(v: &str) -> usize {
 }
 
 /// Returns true if `v` is text that contains a phone number in national format.
-pub(crate) fn phone_within(v: &str) -> bool {
+pub(crate) fn contains_national_phone(v: &str) -> bool {
     v.contains(char::is_alphabetic) && PHONE_WITHIN.matches(v)
 }
 
 /// Returns true if `v` is unambiguously a phone number.
-pub(crate) fn phone(v: &str) -> bool {
+pub(crate) fn is_phone(v: &str) -> bool {
     let digits = digit_count(v);
     (8..=21).contains(&digits)
         && !SSN.matches(v)
@@ -127,12 +127,12 @@ pub(crate) fn phone(v: &str) -> bool {
 }
 
 /// Returns true if `v` is plausible in a column whose name suggests phone numbers.
-pub(crate) fn phone_ish(v: &str) -> bool {
-    phone(v) || (PHONE_ISH.matches(v) && (6..=21).contains(&digit_count(v)))
+pub(crate) fn is_plausible_phone(v: &str) -> bool {
+    is_phone(v) || (PHONE_ISH.matches(v) && (6..=21).contains(&digit_count(v)))
 }
 
 /// Returns true if `v` is a US social security number, with dashes, that could have been issued.
-pub(crate) fn ssn(v: &str) -> bool {
+pub(crate) fn is_ssn(v: &str) -> bool {
     let mut parts = v.split('-');
     let (area, group, serial) = (parts.next(), parts.next(), parts.next());
     SSN.matches(v)
@@ -142,14 +142,14 @@ pub(crate) fn ssn(v: &str) -> bool {
 }
 
 /// Returns true if `v` is plausible in a column whose name suggests identity numbers.
-pub(crate) fn national_id_ish(v: &str) -> bool {
-    ssn(v)
+pub(crate) fn is_plausible_national_id(v: &str) -> bool {
+    is_ssn(v)
         || ((5..=20).contains(&v.chars().count()) && digit_count(v) >= 4 && !v.contains('.'))
-        || national_ids::schemes().any(|scheme| scheme.fits(v, true))
+        || national_ids::all_schemes().any(|scheme| scheme.matches_text(v, true))
 }
 
 /// Returns the largest octet of an IP address (255 for IPv6), or `None` if `v` is not an address.
-pub(crate) fn ip(v: &str) -> Option<u8> {
+pub(crate) fn largest_ip_octet(v: &str) -> Option<u8> {
     let address = v.split_once('/').map_or(v, |(address, _)| address);
     match address.parse::<IpAddr>().ok()? {
         IpAddr::V4(v4) => v4.octets().into_iter().max(),
@@ -158,20 +158,20 @@ pub(crate) fn ip(v: &str) -> Option<u8> {
 }
 
 /// Returns true if `v` is a MAC address.
-pub(crate) fn mac(v: &str) -> bool {
+pub(crate) fn is_mac_address(v: &str) -> bool {
     MAC.matches(v)
 }
 
 /// Returns true if `v` is a latitude and a longitude, in either order.
-pub(crate) fn position(v: &str) -> bool {
+pub(crate) fn is_lat_long(v: &str) -> bool {
     let part = |text: &str| text.parse::<f64>().is_ok_and(|degrees| degrees.abs() <= 180.0);
-    POSITION.groups(v).any(|g| {
+    POSITION.captures_iter(v).any(|g| {
         g.get(1).is_some_and(|m| part(m.as_str())) && g.get(2).is_some_and(|m| part(m.as_str()))
     })
 }
 
 /// Returns true if `v` is a coordinate in decimal degrees.
-pub(crate) fn degrees(v: &str) -> bool {
+pub(crate) fn is_decimal_degrees(v: &str) -> bool {
     v.contains('.') && v.parse::<f64>().is_ok_and(|degrees| degrees.abs() <= 180.0)
 }
 
@@ -184,23 +184,23 @@ PH PK PL PM PR PS PT PW PY QA RE RO RS RU RW SA SB SC SD SE SG SI SK SL SM SN SO
 TO TR TT TV TW TZ UA UG US UY UZ VA VC VE VG VN VU WS XK YE ZA ZM ZW ";
 
 /// Returns true if `v` is a bank identifier code (BIC).
-pub(crate) fn bic(v: &str) -> bool {
-    BIC.groups(v)
+pub(crate) fn is_bic(v: &str) -> bool {
+    BIC.captures_iter(v)
         .any(|g| g.get(1).is_some_and(|m| COUNTRIES.contains(&format!(" {} ", m.as_str()))))
 }
 
 /// Returns true if `v` is a network range rather than a host address.
-pub(crate) fn network(v: &str) -> bool {
+pub(crate) fn is_network_range(v: &str) -> bool {
     v.split_once('/').is_some_and(|(_, bits)| bits != "32" && bits != "128")
 }
 
-pub(crate) fn password_hash(v: &str) -> bool {
+pub(crate) fn is_password_hash(v: &str) -> bool {
     PASSWORD_HASH.matches(v)
 }
 
 /// Returns true if `v` is a credential in a known format: a prefixed token, a JWT or a PEM private
 /// key.
-pub(crate) fn known_key(v: &str) -> bool {
+pub(crate) fn is_known_credential(v: &str) -> bool {
     tokens::is_token(v)
         || ACCOUNT_KEY.matches(v)
         || tokens::jwt_end(v.as_bytes(), 0) == Some(v.len())
@@ -209,7 +209,7 @@ pub(crate) fn known_key(v: &str) -> bool {
 
 /// Returns true if `v` is a long token of mixed characters that is not a UUID, a hash or a list of
 /// words.
-pub(crate) fn random_token(v: &str) -> bool {
+pub(crate) fn is_random_token(v: &str) -> bool {
     let digest = v.ends_with('=') && matches!(v.len(), 24 | 28 | 44 | 64 | 88);
     let has = |test: fn(&char) -> bool| v.chars().filter(test).count() >= 3;
     (TOKEN_CHARS_MIN..=TOKEN_CHARS_MAX).contains(&v.len())
@@ -224,11 +224,11 @@ pub(crate) fn random_token(v: &str) -> bool {
         && v.matches(['/', '-', '_', '.']).count() * 8 < v.len()
 }
 
-pub(crate) fn url(v: &str) -> bool {
+pub(crate) fn is_url(v: &str) -> bool {
     URL.matches(v)
 }
 
-pub(crate) fn street(v: &str) -> bool {
+pub(crate) fn is_street_address(v: &str) -> bool {
     STREET_ENGLISH.matches(v)
         || STREET_BEFORE_NUMBER.matches(v)
         || STREET_ROMANCE.matches(v)
@@ -241,31 +241,31 @@ pub(crate) fn street(v: &str) -> bool {
 }
 
 /// Returns true if `v` has the form of a street address, even without a word for "street".
-pub(crate) fn number_and_words(v: &str) -> bool {
+pub(crate) fn has_address_format(v: &str) -> bool {
     NUMBER_AND_WORDS.matches(v)
 }
 
 /// Returns true if `v` resembles a plaintext password: mixed case, a digit and a special character.
-pub(crate) fn chosen_password(v: &str) -> bool {
+pub(crate) fn is_plaintext_password(v: &str) -> bool {
     (8..=40).contains(&v.chars().count())
         && !v.contains(char::is_whitespace)
         && v.contains(['!', '@', '#', '$', '%', '^', '&', '*', '?'])
         && v.chars().any(|c| c.is_ascii_digit())
         && v.chars().any(char::is_lowercase)
         && v.chars().any(char::is_uppercase)
-        && !url(v)
-        && !email(v)
+        && !is_url(v)
+        && !is_email(v)
 }
 
-pub(crate) fn post_code(v: &str) -> bool {
+pub(crate) fn is_post_code(v: &str) -> bool {
     POST_CODE.matches(v)
 }
 
-pub(crate) fn icd_10(v: &str) -> bool {
+pub(crate) fn is_icd_10_code(v: &str) -> bool {
     ICD_10.matches(v)
 }
 
-pub(crate) fn blood_group(v: &str) -> bool {
+pub(crate) fn is_blood_group(v: &str) -> bool {
     BLOOD_GROUP.matches(v)
 }
 
@@ -280,19 +280,19 @@ pattern!(
 pattern!(JOINED_WORDS, r"^[a-z]+([_-][a-z]+)+$");
 
 /// Returns true if `v` consists of lowercase words joined by dashes or underscores.
-pub(crate) fn joined_words(v: &str) -> bool {
+pub(crate) fn is_slug(v: &str) -> bool {
     JOINED_WORDS.matches(v)
 }
 
 /// Returns true if `v` is a path, file name, domain, media type, locale, country code or similar
 /// identifier.
-pub(crate) fn machine_word(v: &str) -> bool {
+pub(crate) fn is_technical_identifier(v: &str) -> bool {
     MACHINE_WORD.matches(v)
 }
 
 /// Returns true if `v` is a single token that contains a digit, such as an order number, ID or
 /// hash.
-pub(crate) fn code(v: &str) -> bool {
+pub(crate) fn is_code_with_digit(v: &str) -> bool {
     !v.contains(char::is_whitespace) && v.chars().any(|c| c.is_ascii_digit())
 }
 
@@ -331,7 +331,7 @@ mod tests {
             &super::ICD_10,
             &super::BLOOD_GROUP,
         ] {
-            assert_eq!(pattern.broken(), None);
+            assert_eq!(pattern.source_if_invalid(), None);
         }
     }
 }

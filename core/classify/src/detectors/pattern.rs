@@ -32,13 +32,16 @@ impl LazyPattern {
         self.compiled.as_ref().is_some_and(|r| r.is_match(text))
     }
 
-    pub(crate) fn groups<'t>(&'static self, text: &'t str) -> impl Iterator<Item = Captures<'t>> {
+    pub(crate) fn captures_iter<'t>(
+        &'static self,
+        text: &'t str,
+    ) -> impl Iterator<Item = Captures<'t>> {
         self.compiled.as_ref().into_iter().flat_map(move |r| r.captures_iter(text))
     }
 
     /// Returns the source of the pattern if it does not compile.
     #[cfg(test)]
-    pub(crate) fn broken(&self) -> Option<&'static str> {
+    pub(crate) fn source_if_invalid(&self) -> Option<&'static str> {
         self.compiled.is_none().then_some(self.source)
     }
 }

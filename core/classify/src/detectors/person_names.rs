@@ -70,18 +70,18 @@ kozłowski jankowski mazur krawczyk de-jong vries dijk berg boer smit mulder gro
 svensson gustafsson pettersson jonsson hagström lindberg lindström berglund reddy rao nair iyer menon mehta shah joshi desai \
 chopra kapoor malhotra banerjee mukherjee das bose chatterjee lovelace turing hopper dijkstra liskov torvalds curie rhodes ";
 
-fn listed(list: &str, word: &str) -> bool {
+fn is_in_word_list(list: &str, word: &str) -> bool {
     word.len() >= 2 && list.contains(&format!(" {} ", word.to_lowercase()))
 }
 
 /// Returns true if `word` is a known given or family name.
-pub(crate) fn name_word(word: &str) -> bool {
+pub(crate) fn is_known_name(word: &str) -> bool {
     let word = word.trim_matches(['.', ',']);
     word.chars().next().is_some_and(char::is_uppercase)
         && word.chars().all(|c| c.is_alphabetic() || matches!(c, '\'' | '-' | '’'))
-        && (listed(GIVEN, word)
-            || listed(FAMILY, word)
-            || word.split('-').all(|part| listed(FAMILY, part)))
+        && (is_in_word_list(GIVEN, word)
+            || is_in_word_list(FAMILY, word)
+            || word.split('-').all(|part| is_in_word_list(FAMILY, part)))
 }
 
 /// Returns the byte ranges of likely personal names in `text`.
@@ -89,7 +89,7 @@ pub(crate) fn name_word(word: &str) -> bool {
 /// A name is a run of capitalized words that starts with a known given name or ends with a known
 /// family name. A single known name counts only if it is the whole text.
 #[must_use]
-pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
+pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
     let is_part = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
     let mut runs: Vec<Vec<Range<usize>>> = Vec::new();
     let mut at = 0;
@@ -113,8 +113,8 @@ pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
         let (first, last) = (run.first()?, run.last()?);
         let whole = first.start..last.end;
         let is_name = match run.len() {
-            1 => word(first) == text.trim() && name_word(word(first)),
-            _ => listed(GIVEN, word(first)) || listed(FAMILY, word(last)),
+            1 => word(first) == text.trim() && is_known_name(word(first)),
+            _ => is_in_word_list(GIVEN, word(first)) || is_in_word_list(FAMILY, word(last)),
         };
         is_name.then_some(whole)
     };
@@ -123,7 +123,7 @@ pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
 
 /// Returns true if `value` has the form of a full name: two to five capitalized words, titles or
 /// particles.
-pub(crate) fn whole_name_form(value: &str) -> bool {
+pub(crate) fn has_full_name_format(value: &str) -> bool {
     let words: Vec<&str> = value.split([' ', ',']).filter(|w| !w.is_empty()).collect();
     (2..=5).contains(&words.len())
         && words.iter().all(|w| {
@@ -148,15 +148,15 @@ pub(crate) fn whole_name_form(value: &str) -> bool {
 }
 
 /// Returns true if `value` has the form of a full name and contains a known name.
-pub(crate) fn whole_name(value: &str) -> bool {
-    whole_name_form(value) && value.split([' ', ',']).any(name_word)
+pub(crate) fn is_known_full_name(value: &str) -> bool {
+    has_full_name_format(value) && value.split([' ', ',']).any(is_known_name)
 }
 
 /// The most common Chinese family names.
 const HAN_FAMILY: &str = "王李张刘陈杨黄赵周吴徐孙朱马胡郭林何高梁郑罗宋谢唐韩曹许邓萧冯曾程蔡彭潘袁于董余苏叶吕魏蒋田杜丁沈姜范江傅钟卢汪戴崔任陆廖姚方金邱夏谭韦贾邹石熊孟秦阎薛侯雷白龙段郝孔邵史毛常万顾赖武康贺严尹钱施牛洪龚張劉陳楊黃趙吳孫馬鄭羅謝許鄧";
 
 /// Returns true if `value` has the form of a name in Chinese, Japanese or Korean script.
-pub(crate) fn east_asian_name(value: &str) -> bool {
+pub(crate) fn is_east_asian_name(value: &str) -> bool {
     let written = |c: char| matches!(c, '\u{3040}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}' | '\u{ac00}'..='\u{d7a3}' | '々');
     let parts: Vec<usize> = value.split([' ', '\u{3000}']).map(|p| p.chars().count()).collect();
     if !value.chars().all(|c| written(c) || matches!(c, ' ' | '\u{3000}')) {
@@ -172,7 +172,7 @@ pub(crate) fn east_asian_name(value: &str) -> bool {
 }
 
 /// Returns true if `value` has the form of a single name.
-pub(crate) fn single_name_form(value: &str) -> bool {
+pub(crate) fn has_single_name_format(value: &str) -> bool {
     value.chars().next().is_some_and(char::is_alphabetic)
         && value.chars().count() <= 40
         && value

@@ -27,22 +27,24 @@ const BEGINNING_DIGITS: usize = 5;
 
 /// Returns the percentage of `values` that are phone numbers, or `None` if the evidence is
 /// insufficient. Values that `clear` does not accept must be valid in one and the same country.
-pub(crate) fn percent_of_one_country(values: &[&str], clear: fn(&str) -> bool) -> Option<usize> {
+pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -> Option<usize> {
     let tried: Vec<&str> = values.iter().copied().take(VALUES_MAX).collect();
     let (dialled, clear): (Vec<&str>, Vec<&str>) = tried.iter().partition(|v| !clear(v));
     let different: BTreeSet<&str> = dialled.iter().copied().collect();
     let beginnings: BTreeSet<String> =
-        dialled.iter().map(|v| digits(v).take(BEGINNING_DIGITS).collect()).collect();
+        dialled.iter().map(|v| extract_digits(v).take(BEGINNING_DIGITS).collect()).collect();
     let few = different.len() < VALUES_MIN || beginnings.len() < BEGINNINGS_MIN;
-    if few || !dialled.iter().all(|v| possible(v)) {
+    if few || !dialled.iter().all(|v| could_be_phone(v)) {
         return None;
     }
-    let others: Vec<String> = dialled.iter().map(|v| other(v)).collect();
+    let others: Vec<String> = dialled.iter().map(|v| scramble_digits(v)).collect();
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let of = |plan| {
-        let first = dialled.get(..FIRST_VALUES).map(|first| percent(plan, first));
-        let found = first.filter(|p| *p >= FIRST_PERCENT).map(|_| percent(plan, &dialled))?;
-        (found >= VALID_PERCENT && percent(plan, &others) + CHANCE_POINTS <= found).then_some(found)
+        let first = dialled.get(..FIRST_VALUES).map(|first| percent_valid_in_plan(plan, first));
+        let found =
+            first.filter(|p| *p >= FIRST_PERCENT).map(|_| percent_valid_in_plan(plan, &dialled))?;
+        (found >= VALID_PERCENT && percent_valid_in_plan(plan, &others) + CHANCE_POINTS <= found)
+            .then_some(found)
     };
     let found = DATABASE.iter().filter_map(of).max()?;
     Some((found * dialled.len() + 100 * clear.len()) / tried.len())
@@ -50,19 +52,19 @@ pub(crate) fn percent_of_one_country(values: &[&str], clear: fn(&str) -> bool) -
 
 /// Returns true if `text` could be a national phone number. This is a cheap filter before the
 /// numbering plans are checked.
-fn possible(text: &str) -> bool {
+fn could_be_phone(text: &str) -> bool {
     text.len() <= 25
         && text.bytes().all(|b| b.is_ascii_digit() || b" ()+".contains(&b))
-        && (7..=13).contains(&digits(text).count())
+        && (7..=13).contains(&extract_digits(text).count())
 }
 
-fn digits(text: &str) -> impl Iterator<Item = char> {
+fn extract_digits(text: &str) -> impl Iterator<Item = char> {
     text.chars().filter(char::is_ascii_digit)
 }
 
 /// Returns a control number with the same format and first digit, but different other digits. The
 /// first digit is kept because all customer numbers may share it.
-fn other(text: &str) -> String {
+fn scramble_digits(text: &str) -> String {
     let first = text.find(|c: char| c.is_ascii_digit());
     let turned = |(at, c): (usize, char)| match c.to_digit(10) {
         Some(digit) if Some(at) != first => char::from_digit((digit + 4) % 10, 10),
@@ -72,33 +74,40 @@ fn other(text: &str) -> String {
 }
 
 /// Returns the percentage of `values` that are valid in `plan`.
-fn percent(plan: &Metadata, values: &[&str]) -> usize {
-    values.iter().filter(|text| is_valid(plan, text)).count() * 100 / values.len().max(1)
+fn percent_valid_in_plan(plan: &Metadata, values: &[&str]) -> usize {
+    values.iter().filter(|text| is_valid_in_plan(plan, text)).count() * 100 / values.len().max(1)
 }
 
 /// Returns true if `text` is a mobile or fixed-line number in national format, or a mobile number
 /// with its country code.
-fn is_valid(plan: &Metadata, text: &str) -> bool {
-    let dialled: String = digits(text).collect();
+fn is_valid_in_plan(plan: &Metadata, text: &str) -> bool {
+    let dialled: String = extract_digits(text).collect();
     let abroad = dialled.strip_prefix(&plan.country_code().to_string());
     let descriptors = plan.descriptors();
-    if abroad.is_some_and(|number| fits(descriptors.mobile(), number)) {
+    if abroad.is_some_and(|number| matches_descriptor(descriptors.mobile(), number)) {
         return true;
     }
     match plan.national_prefix() {
         Some("0") => match dialled.strip_prefix('0') {
             Some(number) => {
-                fits(descriptors.mobile(), number) || fits(descriptors.fixed_line(), number)
+                matches_descriptor(descriptors.mobile(), number)
+                    || matches_descriptor(descriptors.fixed_line(), number)
             }
             // Mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
             // timestamps and the like.
-            None => dialled.len() >= BARE_DIGITS_MIN && fits(descriptors.mobile(), &dialled),
+            None => {
+                dialled.len() >= BARE_DIGITS_MIN
+                    && matches_descriptor(descriptors.mobile(), &dialled)
+            }
         },
-        _ => fits(descriptors.mobile(), &dialled) || fits(descriptors.fixed_line(), &dialled),
+        _ => {
+            matches_descriptor(descriptors.mobile(), &dialled)
+                || matches_descriptor(descriptors.fixed_line(), &dialled)
+        }
     }
 }
 
-fn fits(sort: Option<&Descriptor>, number: &str) -> bool {
+fn matches_descriptor(sort: Option<&Descriptor>, number: &str) -> bool {
     let length = u16::try_from(number.len()).unwrap_or(u16::MAX);
     let sort = sort.filter(|sort| sort.possible_length().contains(&length));
     let found = sort.and_then(|sort| sort.national_number().find(number));
@@ -109,7 +118,7 @@ fn fits(sort: Option<&Descriptor>, number: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn column(make: impl Fn(u64) -> String) -> Option<usize> {
+    fn sample_phone_percent(make: impl Fn(u64) -> String) -> Option<usize> {
         let mut state = 7_u64;
         let values: Vec<String> = (0..60)
             .map(|_| {
@@ -118,35 +127,45 @@ mod tests {
             })
             .collect();
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
-        percent_of_one_country(&values, |v| v.starts_with('+'))
+        national_phone_percent(&values, |v| v.starts_with('+'))
     }
 
     #[test]
-    fn numbers_are_told_by_the_plan_of_their_country() {
+    fn phone_numbers_are_detected_by_national_numbering_plan() {
         // France, Britain, China: mobile telephones; the last with a code in brackets here and there.
-        assert!(column(|n| format!("06{:08}", n % 100_000_000)).is_some());
-        assert!(column(|n| format!("07{:02}{:07}", 40 + n % 8, n % 10_000_000)).is_some());
-        assert!(column(|n| format!("1{}{:08}", 58 + n % 2, n % 100_000_000)).is_some());
+        assert!(sample_phone_percent(|n| format!("06{:08}", n % 100_000_000)).is_some());
+        assert!(
+            sample_phone_percent(|n| format!("07{:02}{:07}", 40 + n % 8, n % 10_000_000)).is_some()
+        );
+        assert!(
+            sample_phone_percent(|n| format!("1{}{:08}", 58 + n % 2, n % 100_000_000)).is_some()
+        );
         let mixed = |n: u64| {
             let from = ["", "(86) ", "+86 "];
             let from = from.get(usize::try_from(n % 3).unwrap_or(0)).copied().unwrap_or_default();
             format!("{from}1{}{:08}", 58 + n % 2, n % 100_000_000)
         };
-        assert!(column(mixed).is_some());
+        assert!(sample_phone_percent(mixed).is_some());
     }
 
     #[test]
-    fn other_numbers_are_none() {
+    fn ids_counters_and_timestamps_are_not_detected_as_phone_numbers() {
         // With a beginning of their own, random, counted up, seconds, with zeros before them, of a part with its place.
-        assert_eq!(column(|n| format!("2{:08}", n % 100_000_000)), None);
-        assert_eq!(column(|n| format!("{}", 1_000_000_000 + n * 4)), None);
-        assert_eq!(column(|n| format!("{}", 6_105_550_000 + n % 9_999)), None);
-        assert_eq!(column(|n| format!("{}", 1_600_000_000 + n % 163_000_000)), None);
-        assert_eq!(column(|n| format!("{:010}", n % 1_000_000)), None);
-        assert_eq!(column(|n| format!("{:03}-{:03}-{:02}", n % 1_000, n % 997, n % 97)), None);
-        assert_eq!(column(|n| format!("{:03} {:03} {:02}", n % 1_000, n % 997, n % 97)), None);
-        assert_eq!(column(|n| format!("{}-{}", 10_000 + n % 90_000, n % 999)), None);
-        assert_eq!(column(|n| format!("{:08}", n % 100_000_000)), None);
-        assert_eq!(column(|n| format!("{:09}", n % 1_000_000_000)), None);
+        assert_eq!(sample_phone_percent(|n| format!("2{:08}", n % 100_000_000)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{}", 1_000_000_000 + n * 4)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{}", 6_105_550_000 + n % 9_999)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{}", 1_600_000_000 + n % 163_000_000)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{:010}", n % 1_000_000)), None);
+        assert_eq!(
+            sample_phone_percent(|n| format!("{:03}-{:03}-{:02}", n % 1_000, n % 997, n % 97)),
+            None
+        );
+        assert_eq!(
+            sample_phone_percent(|n| format!("{:03} {:03} {:02}", n % 1_000, n % 997, n % 97)),
+            None
+        );
+        assert_eq!(sample_phone_percent(|n| format!("{}-{}", 10_000 + n % 90_000, n % 999)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{:08}", n % 100_000_000)), None);
+        assert_eq!(sample_phone_percent(|n| format!("{:09}", n % 1_000_000_000)), None);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) enum TokenAlphabet {
 }
 
 impl TokenAlphabet {
-    fn has(self, byte: u8) -> bool {
+    fn contains(self, byte: u8) -> bool {
         match self {
             Self::Plain => byte.is_ascii_alphanumeric(),
             Self::Url => byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'),
@@ -40,7 +40,7 @@ pub(crate) struct TokenFormat {
     tail: TokenAlphabet,
 }
 
-const fn token(prefix: &'static str, tail_min: usize, tail: TokenAlphabet) -> TokenFormat {
+const fn token_format(prefix: &'static str, tail_min: usize, tail: TokenAlphabet) -> TokenFormat {
     TokenFormat { prefix, tail_min, tail }
 }
 
@@ -48,97 +48,101 @@ const fn token(prefix: &'static str, tail_min: usize, tail: TokenAlphabet) -> To
 
 /// Formats whose prefix ends in a dash.
 pub(crate) const DASHED: [TokenFormat; 17] = [
-    token("GOCSPX-", 20, TokenAlphabet::Url),
-    token("glpat-", 20, TokenAlphabet::Url),
-    token("gldt-", 20, TokenAlphabet::Url),
-    token("glrt-", 20, TokenAlphabet::Url),
-    token("xoxb-", 16, TokenAlphabet::Url),
-    token("xoxp-", 16, TokenAlphabet::Url),
-    token("xoxa-", 16, TokenAlphabet::Url),
-    token("xoxr-", 16, TokenAlphabet::Url),
-    token("xoxs-", 16, TokenAlphabet::Url),
-    token("xapp-", 16, TokenAlphabet::Url),
-    token("sk-ant-", 24, TokenAlphabet::Url),
-    token("sk-proj-", 24, TokenAlphabet::Url),
-    token("sk-", 32, TokenAlphabet::Url),
-    token("pypi-", 40, TokenAlphabet::Url),
-    token("PMAK-", 40, TokenAlphabet::Url),
-    token("NRAK-", 20, TokenAlphabet::Capitals),
-    token("AGE-SECRET-KEY-", 40, TokenAlphabet::Capitals),
+    token_format("GOCSPX-", 20, TokenAlphabet::Url),
+    token_format("glpat-", 20, TokenAlphabet::Url),
+    token_format("gldt-", 20, TokenAlphabet::Url),
+    token_format("glrt-", 20, TokenAlphabet::Url),
+    token_format("xoxb-", 16, TokenAlphabet::Url),
+    token_format("xoxp-", 16, TokenAlphabet::Url),
+    token_format("xoxa-", 16, TokenAlphabet::Url),
+    token_format("xoxr-", 16, TokenAlphabet::Url),
+    token_format("xoxs-", 16, TokenAlphabet::Url),
+    token_format("xapp-", 16, TokenAlphabet::Url),
+    token_format("sk-ant-", 24, TokenAlphabet::Url),
+    token_format("sk-proj-", 24, TokenAlphabet::Url),
+    token_format("sk-", 32, TokenAlphabet::Url),
+    token_format("pypi-", 40, TokenAlphabet::Url),
+    token_format("PMAK-", 40, TokenAlphabet::Url),
+    token_format("NRAK-", 20, TokenAlphabet::Capitals),
+    token_format("AGE-SECRET-KEY-", 40, TokenAlphabet::Capitals),
 ];
 /// Formats whose prefix ends in an underscore.
 pub(crate) const UNDERSCORED: [TokenFormat; 24] = [
-    token("ghp_", 30, TokenAlphabet::Plain),
-    token("gho_", 30, TokenAlphabet::Plain),
-    token("ghs_", 30, TokenAlphabet::Plain),
-    token("ghu_", 30, TokenAlphabet::Plain),
-    token("ghr_", 30, TokenAlphabet::Plain),
-    token("github_pat_", 30, TokenAlphabet::Url),
-    token("sk_live_", 16, TokenAlphabet::Plain),
-    token("sk_test_", 16, TokenAlphabet::Plain),
-    token("rk_live_", 16, TokenAlphabet::Plain),
-    token("rk_test_", 16, TokenAlphabet::Plain),
-    token("pk_live_", 16, TokenAlphabet::Plain),
-    token("whsec_", 24, TokenAlphabet::Base64),
-    token("gsk_", 32, TokenAlphabet::Plain),
-    token("hf_", 30, TokenAlphabet::Plain),
-    token("npm_", 30, TokenAlphabet::Plain),
-    token("rubygems_", 40, TokenAlphabet::Hex),
-    token("dop_v1_", 40, TokenAlphabet::Hex),
-    token("doo_v1_", 40, TokenAlphabet::Hex),
-    token("shpat_", 28, TokenAlphabet::Hex),
-    token("shpss_", 28, TokenAlphabet::Hex),
-    token("dckr_pat_", 20, TokenAlphabet::Url),
-    token("glsa_", 28, TokenAlphabet::Url),
-    token("lin_api_", 28, TokenAlphabet::Plain),
-    token("sntrys_", 30, TokenAlphabet::Base64),
+    token_format("ghp_", 30, TokenAlphabet::Plain),
+    token_format("gho_", 30, TokenAlphabet::Plain),
+    token_format("ghs_", 30, TokenAlphabet::Plain),
+    token_format("ghu_", 30, TokenAlphabet::Plain),
+    token_format("ghr_", 30, TokenAlphabet::Plain),
+    token_format("github_pat_", 30, TokenAlphabet::Url),
+    token_format("sk_live_", 16, TokenAlphabet::Plain),
+    token_format("sk_test_", 16, TokenAlphabet::Plain),
+    token_format("rk_live_", 16, TokenAlphabet::Plain),
+    token_format("rk_test_", 16, TokenAlphabet::Plain),
+    token_format("pk_live_", 16, TokenAlphabet::Plain),
+    token_format("whsec_", 24, TokenAlphabet::Base64),
+    token_format("gsk_", 32, TokenAlphabet::Plain),
+    token_format("hf_", 30, TokenAlphabet::Plain),
+    token_format("npm_", 30, TokenAlphabet::Plain),
+    token_format("rubygems_", 40, TokenAlphabet::Hex),
+    token_format("dop_v1_", 40, TokenAlphabet::Hex),
+    token_format("doo_v1_", 40, TokenAlphabet::Hex),
+    token_format("shpat_", 28, TokenAlphabet::Hex),
+    token_format("shpss_", 28, TokenAlphabet::Hex),
+    token_format("dckr_pat_", 20, TokenAlphabet::Url),
+    token_format("glsa_", 28, TokenAlphabet::Url),
+    token_format("lin_api_", 28, TokenAlphabet::Plain),
+    token_format("sntrys_", 30, TokenAlphabet::Base64),
 ];
 /// Formats whose prefix ends in `=`.
 pub(crate) const ASSIGNED: [TokenFormat; 3] = [
-    token("AccountKey=", 40, TokenAlphabet::Base64),
-    token("SharedAccessKey=", 40, TokenAlphabet::Base64),
-    token("SharedAccessSignature=", 20, TokenAlphabet::Dotted),
+    token_format("AccountKey=", 40, TokenAlphabet::Base64),
+    token_format("SharedAccessKey=", 40, TokenAlphabet::Base64),
+    token_format("SharedAccessSignature=", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix ends in a dot.
 pub(crate) const DOTTED: [TokenFormat; 4] = [
-    token("ya29.", 20, TokenAlphabet::Dotted),
-    token("SG.", 40, TokenAlphabet::Dotted),
-    token("hvs.", 20, TokenAlphabet::Dotted),
-    token("hvb.", 20, TokenAlphabet::Dotted),
+    token_format("ya29.", 20, TokenAlphabet::Dotted),
+    token_format("SG.", 40, TokenAlphabet::Dotted),
+    token_format("hvs.", 20, TokenAlphabet::Dotted),
+    token_format("hvb.", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix does not end in a trigger byte.
 pub(crate) const PLAIN: [TokenFormat; 5] = [
-    token("AKIA", 16, TokenAlphabet::Capitals),
-    token("ASIA", 16, TokenAlphabet::Capitals),
-    token("AIza", 30, TokenAlphabet::Url),
-    token("hooks.slack.com/services/", 24, TokenAlphabet::Base64),
-    token("dapi", 32, TokenAlphabet::Hex),
+    token_format("AKIA", 16, TokenAlphabet::Capitals),
+    token_format("ASIA", 16, TokenAlphabet::Capitals),
+    token_format("AIza", 30, TokenAlphabet::Url),
+    token_format("hooks.slack.com/services/", 24, TokenAlphabet::Base64),
+    token_format("dapi", 32, TokenAlphabet::Hex),
 ];
 
 /// Returns all formats.
-fn forms() -> impl Iterator<Item = &'static TokenFormat> {
+fn all_formats() -> impl Iterator<Item = &'static TokenFormat> {
     DASHED.iter().chain(&UNDERSCORED).chain(&ASSIGNED).chain(&DOTTED).chain(&PLAIN)
 }
 
 /// Twilio keys. The prefix is too short to search for in free text.
-const TWILIO: TokenFormat = token("SK", 32, TokenAlphabet::Hex);
+const TWILIO: TokenFormat = token_format("SK", 32, TokenAlphabet::Hex);
 
 impl TokenFormat {
     /// Returns the end offset of the token at `start`, or `None` if there is no token of this
     /// format.
-    pub(crate) fn end(&self, text: &[u8], start: usize) -> Option<usize> {
+    pub(crate) fn match_end(&self, text: &[u8], start: usize) -> Option<usize> {
         let body = text.get(start..)?.strip_prefix(self.prefix.as_bytes())?;
-        let length = body.iter().position(|b| !self.tail.has(*b)).unwrap_or(body.len());
+        let length = body.iter().position(|b| !self.tail.contains(*b)).unwrap_or(body.len());
         let tail = body.get(..length)?;
         // Words joined by dashes are not a key. A run of this many uppercase letters is not a word.
-        let drawn = self.tail == TokenAlphabet::Capitals || varied(tail);
+        let drawn = self.tail == TokenAlphabet::Capitals || has_digit_or_mixed_case(tail);
         (length >= self.tail_min && drawn).then_some(start + self.prefix.len() + length)
     }
 }
 
 /// Returns the start and end of a token in one of `forms` whose prefix ends with the separator at
 /// `at`.
-pub(crate) fn around(text: &[u8], at: usize, forms: &[TokenFormat]) -> Option<(usize, usize)> {
+pub(crate) fn find_token_around(
+    text: &[u8],
+    at: usize,
+    forms: &[TokenFormat],
+) -> Option<(usize, usize)> {
     let sign_before = text.get(at.checked_sub(1)?)?;
     forms.iter().find_map(|form| {
         let prefix = form.prefix.as_bytes();
@@ -147,29 +151,31 @@ pub(crate) fn around(text: &[u8], at: usize, forms: &[TokenFormat]) -> Option<(u
         if prefix.get(prefix.len().checked_sub(2)?) != Some(sign_before) {
             return None;
         }
-        Some((start, form.end(text, start)?))
+        Some((start, form.match_end(text, start)?))
     })
 }
 
 /// Returns true if `tail` has a digit or mixed case, and so is unlikely to be a word.
-fn varied(tail: &[u8]) -> bool {
+fn has_digit_or_mixed_case(tail: &[u8]) -> bool {
     tail.iter().any(u8::is_ascii_digit)
         || (tail.iter().any(u8::is_ascii_uppercase) && tail.iter().any(u8::is_ascii_lowercase))
 }
 
 /// Returns true if the whole of `text` is a token in a known format.
 pub(crate) fn is_token(text: &str) -> bool {
-    forms().chain([&TWILIO]).any(|token| token.end(text.as_bytes(), 0) == Some(text.len()))
-        || azure_secret(text)
+    all_formats()
+        .chain([&TWILIO])
+        .any(|token| token.match_end(text.as_bytes(), 0) == Some(text.len()))
+        || is_azure_secret(text)
 }
 
 /// Returns true if `text` is an Azure application secret: three characters, a digit, `Q~` and the
 /// remainder.
-fn azure_secret(text: &str) -> bool {
+fn is_azure_secret(text: &str) -> bool {
     (37..=44).contains(&text.len())
         && text.get(4..6) == Some("Q~")
         && text.get(..3).is_some_and(|head| head.bytes().all(|b| b.is_ascii_alphanumeric()))
-        && text.bytes().all(|b| TokenAlphabet::Dotted.has(b))
+        && text.bytes().all(|b| TokenAlphabet::Dotted.contains(b))
 }
 
 /// Returns the end offset of the JSON Web Token at `start`. It must have three parts and start with
@@ -178,7 +184,8 @@ pub(crate) fn jwt_end(text: &[u8], start: usize) -> Option<usize> {
     /// The minimum length of a JWT, in bytes.
     const BYTES_MIN: usize = 30;
     let body = text.get(start..)?;
-    let length = body.iter().position(|b| !TokenAlphabet::Dotted.has(*b)).unwrap_or(body.len());
+    let length =
+        body.iter().position(|b| !TokenAlphabet::Dotted.contains(*b)).unwrap_or(body.len());
     let token = body.get(..length)?;
     let mut parts = token.split(|b| *b == b'.');
     let (first, second, third) = (parts.next()?, parts.next()?, parts.next()?);
@@ -194,16 +201,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_prefix_stands_before_the_shorter_one() {
-        for (index, later) in forms().enumerate() {
-            for earlier in forms().take(index) {
+    fn no_token_prefix_is_shadowed_by_an_earlier_shorter_one() {
+        for (index, later) in all_formats().enumerate() {
+            for earlier in all_formats().take(index) {
                 assert!(!later.prefix.starts_with(earlier.prefix), "{}", later.prefix);
             }
         }
     }
 
     #[test]
-    fn tokens_are_told_from_words() {
+    fn secret_tokens_are_detected_and_similar_words_are_not() {
         assert!(is_token("AKIAIOSFODNN7EXAMPLE") && !is_token("AKIAIOSF") && !is_token("ASIATICA"));
         assert!(!is_token("sk-learn-is-a-package-for-machine-learning"));
         assert!(is_token("abc8Q~aBcDeFgHiJkLmNoPqRsTuVwXyZ0123456789"));

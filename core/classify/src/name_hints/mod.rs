@@ -10,13 +10,13 @@ use crate::name_hints::phrases::PhraseMatcher;
 use crate::tags::DataCategory;
 
 /// Splits a name into words: `shippingAddress_2` → `shipping`, `address`, `2`.
-pub(crate) fn words(name: &str) -> Vec<String> {
+pub(crate) fn split_words(name: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
     let mut before_lower = false;
     for c in name.chars() {
         let starts = c.is_uppercase() && before_lower;
-        let is_part = c.is_alphanumeric() || is_mark(c);
+        let is_part = c.is_alphanumeric() || is_indic_or_thai(c);
         if (starts || !is_part) && !word.is_empty() {
             words.push(std::mem::take(&mut word));
         }
@@ -32,18 +32,18 @@ pub(crate) fn words(name: &str) -> Vec<String> {
 }
 
 /// Returns true if one of `words` is in `list`, which is separated by white space.
-pub(crate) fn has_any(words: &[String], list: &str) -> bool {
+pub(crate) fn has_listed_word(words: &[String], list: &str) -> bool {
     list.split_whitespace().any(|listed| words.iter().any(|word| word == listed))
 }
 
 /// Returns true if the last of `words` is in `list`.
 pub(crate) fn ends_with_any(words: &[String], list: &str) -> bool {
-    has_any(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
+    has_listed_word(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
 /// Returns true for characters of Indic scripts and Thai, including combining marks that are not
 /// alphabetic.
-fn is_mark(c: char) -> bool {
+fn is_indic_or_thai(c: char) -> bool {
     matches!(c, '\u{900}'..='\u{963}' | '\u{981}'..='\u{dff}' | '\u{e31}'..='\u{e4e}')
 }
 
@@ -391,10 +391,10 @@ const OTHER_THINGS: [&str; 15] = [
 ];
 
 /// Joins words as `_first_second_` and removes accents.
-fn joined<W: AsRef<str>>(words: &[W]) -> String {
+fn join_normalized<W: AsRef<str>>(words: &[W]) -> String {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     format!("_{}_", words.join("_")).chars().fold(String::new(), |mut all, c| {
-        match translations::plain(c) {
+        match translations::strip_accent(c) {
             "" => all.push(c),
             plain => all.push_str(plain),
         }
@@ -403,8 +403,8 @@ fn joined<W: AsRef<str>>(words: &[W]) -> String {
 }
 
 /// Returns the category that a column name suggests.
-pub(crate) fn tag(name: &str) -> Option<DataCategory> {
-    let words = words(name);
+pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
+    let words = split_words(name);
     let last = words.iter().rfind(|w| w.parse::<u32>().is_err())?;
     if words.iter().any(|w| OTHER_THINGS.contains(&w.as_str())) {
         return None;
@@ -415,12 +415,12 @@ pub(crate) fn tag(name: &str) -> Option<DataCategory> {
     // With accents removed, these words for pay would read as `lon` (longitude).
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
     let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
-    let joined = joined(&words);
+    let joined = join_normalized(&words);
     // The longest phrase wins: `ip_address` is not a postal address.
-    let here = KNOWN.longest(&joined);
+    let here = KNOWN.longest_match(&joined);
     let (phrase, kind) = here
         .into_iter()
-        .chain(translations::tag(&joined))
+        .chain(translations::match_column_name(&joined))
         .max_by_key(|(phrase, _)| phrase.len())?;
     // `tax_id` holds the value itself, but `address_id` only refers to an address.
     let says_about =
@@ -429,24 +429,25 @@ pub(crate) fn tag(name: &str) -> Option<DataCategory> {
 }
 
 /// Returns true if the table name suggests payroll data.
-pub(crate) fn pay(table: &str) -> bool {
-    tag(table) == Some(DataCategory::Salary) || translations::is_pay_slip(&joined(&words(table)))
+pub(crate) fn suggests_payroll(table: &str) -> bool {
+    suggested_category(table) == Some(DataCategory::Salary)
+        || translations::is_pay_slip(&join_normalized(&split_words(table)))
 }
 
 /// Returns true if the name suggests that the column holds no personal data.
-pub(crate) fn harmless(name: &str) -> bool {
-    words(name)
+pub(crate) fn suggests_harmless(name: &str) -> bool {
+    split_words(name)
         .last()
         .is_some_and(|w| HARMLESS.contains(&w.as_str()) || ABOUT.contains(&w.as_str()))
 }
 
 /// Returns true if the name suggests free text.
-pub(crate) fn prose(name: &str) -> bool {
-    words(name).last().is_some_and(|w| PROSE.contains(&w.as_str()))
+pub(crate) fn suggests_free_text(name: &str) -> bool {
+    split_words(name).last().is_some_and(|w| PROSE.contains(&w.as_str()))
 }
 
 /// Returns true if the name suggests that the column holds names of places, companies or things.
-pub(crate) fn not_people(name: &str) -> bool {
+pub(crate) fn suggests_non_person(name: &str) -> bool {
     const THINGS: [&str; 23] = [
         "city",
         "town",
@@ -472,11 +473,11 @@ pub(crate) fn not_people(name: &str) -> bool {
         "team",
         "airport",
     ];
-    words(name).iter().any(|w| THINGS.contains(&w.as_str()))
+    split_words(name).iter().any(|w| THINGS.contains(&w.as_str()))
 }
 
 /// Returns true if the table name suggests that its rows are people.
-pub(crate) fn people(table: &str) -> bool {
+pub(crate) fn suggests_people_table(table: &str) -> bool {
     const ABROAD: &str = " adherents adherent utilisateurs salaries patients clientes usuarios empleados socios alumnos pacientes \
         funcionarios clienti utenti dipendenti soci kunden kunde mitarbeiter benutzer personen patienten mitglieder klanten \
         medewerkers leden kunder anstallda brukere asiakkaat klienci pracownicy uzytkownicy zakaznici ugyfelek musteriler \
@@ -510,7 +511,9 @@ pub(crate) fn people(table: &str) -> bool {
         "applicants",
         "leads",
     ];
-    words(table).iter().any(|w| PEOPLE.contains(&w.as_str()) || ABROAD.contains(&format!(" {w} ")))
+    split_words(table)
+        .iter()
+        .any(|w| PEOPLE.contains(&w.as_str()) || ABROAD.contains(&format!(" {w} ")))
 }
 
 #[cfg(test)]
@@ -518,9 +521,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_word_by_word() {
-        assert_eq!(words("shippingAddress_2"), ["shipping", "address", "2"]);
-        assert_eq!(words("SSN"), ["ssn"]);
+    fn column_names_suggest_categories_by_whole_words_not_substrings() {
+        assert_eq!(split_words("shippingAddress_2"), ["shipping", "address", "2"]);
+        assert_eq!(split_words("SSN"), ["ssn"]);
         for (name, kind) in [
             ("email", DataCategory::Email),
             ("billingEmail", DataCategory::Email),
@@ -536,7 +539,7 @@ mod tests {
             ("insurance_member_id", DataCategory::HealthRecord),
             ("steuer_id", DataCategory::NationalId),
         ] {
-            assert_eq!(tag(name), Some(kind), "{name}");
+            assert_eq!(suggested_category(name), Some(kind), "{name}");
         }
         for name in [
             "email_verified",
@@ -553,7 +556,7 @@ mod tests {
             "skipped",
             "zipper",
         ] {
-            assert_eq!(tag(name), None, "{name}");
+            assert_eq!(suggested_category(name), None, "{name}");
         }
     }
 }

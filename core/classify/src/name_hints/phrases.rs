@@ -26,7 +26,7 @@ impl PhraseMatcher {
     }
 
     /// Returns the longest phrase in `joined`. Ties go to the phrase listed first.
-    pub(crate) fn longest(&self, joined: &str) -> Option<(&'static str, DataCategory)> {
+    pub(crate) fn longest_match(&self, joined: &str) -> Option<(&'static str, DataCategory)> {
         let places = self.searcher.find_overlapping_iter(joined).map(|m| m.pattern().as_usize());
         let found = places.filter_map(|place| Some((place, *self.phrases.get(place)?)));
         let best = found.min_by_key(|(place, (phrase, _))| (usize::MAX - phrase.len(), *place));

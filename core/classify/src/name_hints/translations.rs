@@ -195,7 +195,7 @@ const THINGS: &str = " produkt produkte produkty produktu producto productos pro
 const WITHOUT_BLANKS: char = '\u{0e00}';
 
 /// Returns `letter` without its accent, or an empty string if it has no mapping.
-pub(crate) fn plain(letter: char) -> &'static str {
+pub(crate) fn strip_accent(letter: char) -> &'static str {
     match letter {
         'à' | 'á' | 'â' | 'ã' | 'ä' | 'å' | 'ā' | 'ă' | 'ą' => "a",
         'ç' | 'ć' | 'č' => "c",
@@ -220,25 +220,25 @@ pub(crate) fn plain(letter: char) -> &'static str {
 }
 
 /// Returns whether a phrase is in a script that separates words.
-fn is_word(phrase: &str) -> bool {
+fn is_in_spaced_script(phrase: &str) -> bool {
     !phrase.starts_with(|first| first >= WITHOUT_BLANKS)
 }
 
 /// Returns the phrase that matches a column name, and its category. `joined` has the form
 /// `_first_second_`, without accents.
-pub(crate) fn tag(joined: &str) -> Option<(&'static str, DataCategory)> {
+pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCategory)> {
     static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
         let of_kind = |(kind, phrases): &(DataCategory, &'static str)| {
             phrases.split_whitespace().map(|phrase| (phrase, *kind)).collect::<Vec<_>>()
         };
         // Of two phrases of the same length, the later one counts.
-        PhraseMatcher::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_word)
+        PhraseMatcher::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_in_spaced_script)
     });
-    let says = |phrase: &str| match is_word(phrase) {
+    let says = |phrase: &str| match is_in_spaced_script(phrase) {
         true => joined.contains(&format!("_{phrase}_")),
         false => joined.contains(phrase),
     };
-    let found = KNOWN.longest(joined).into_iter();
+    let found = KNOWN.longest_match(joined).into_iter();
     let alone = ALONE.iter().copied().filter(|(whole, _)| *whole == joined);
     let ends = |ending: &&(&str, DataCategory)| joined.trim_end_matches('_').ends_with(ending.0);
     let found = found.chain(alone).chain(ENDINGS.iter().filter(ends).copied());
@@ -254,7 +254,7 @@ mod tests {
     use crate::name_hints;
 
     #[test]
-    fn columns_of_people_are_known_in_many_languages() {
+    fn personal_column_names_are_recognized_in_many_languages() {
         for (name, kind) in [
             ("prénom", DataCategory::Name),
             ("Apellidos", DataCategory::Name),
@@ -289,7 +289,7 @@ mod tests {
             ("Antécédents_médicaux", DataCategory::HealthRecord),
             ("血液型", DataCategory::HealthRecord),
         ] {
-            assert_eq!(name_hints::tag(name), Some(kind), "{name}");
+            assert_eq!(name_hints::suggested_category(name), Some(kind), "{name}");
         }
         for name in [
             "ville",
@@ -307,7 +307,7 @@ mod tests {
             "diagnostic_port",
             "template",
         ] {
-            assert_eq!(name_hints::tag(name), None, "{name}");
+            assert_eq!(name_hints::suggested_category(name), None, "{name}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds e-mail addresses in text.
 
-use super::{DetectorMatch, before};
+use super::{DetectorMatch, byte_before};
 use crate::tags::DataCategory;
 
 /// The longest part before the `@`, in bytes.
@@ -10,26 +10,26 @@ const DOMAIN_BYTES_MAX: usize = 253;
 /// File extensions that are not top-level domains, as in `icon@2x.png`.
 const FILES: [&[u8]; 8] = [b"png", b"jpg", b"jpeg", b"gif", b"svg", b"webp", b"css", b"js"];
 
-fn is_local(byte: u8) -> bool {
+fn is_local_part_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(byte, b'.' | b'_' | b'%' | b'+' | b'-' | b'\'')
         || byte >= 0x80
 }
 
 /// Matches the address around the `@` at `at`. The match does not start before `floor`.
-pub(super) fn at(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_email(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let first = floor.max(at.saturating_sub(LOCAL_BYTES_MAX));
     let local = text.get(first..at)?;
-    let length = local.iter().rev().position(|b| !is_local(*b)).unwrap_or(local.len());
+    let length = local.iter().rev().position(|b| !is_local_part_byte(*b)).unwrap_or(local.len());
     let mut start = at - length;
     // A quotation mark or a dot before it is not part of it.
     while text.get(start).is_some_and(|b| matches!(b, b'\'' | b'.' | b'-')) {
         start += 1;
     }
-    if start >= at || before(text, at) == Some(b'.') {
+    if start >= at || byte_before(text, at) == Some(b'.') {
         return None;
     }
-    let end = at + 1 + domain(text.get(at + 1..)?)?;
+    let end = at + 1 + domain_length(text.get(at + 1..)?)?;
     // `git@host:path` names a repository.
     let repository = text.get(start..at) == Some(b"git") && text.get(end) == Some(&b':');
     (!repository).then_some((DataCategory::Email, start..end))
@@ -37,11 +37,11 @@ pub(super) fn at(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
 
 /// Returns the length of the domain at the start of `text`. An ASCII domain is preferred, so that
 /// adjacent text in a script without spaces is not included.
-fn domain(text: &[u8]) -> Option<usize> {
-    domain_of(text, false).or_else(|| domain_of(text, true))
+fn domain_length(text: &[u8]) -> Option<usize> {
+    domain_length_in_charset(text, false).or_else(|| domain_length_in_charset(text, true))
 }
 
-fn domain_of(text: &[u8], international: bool) -> Option<usize> {
+fn domain_length_in_charset(text: &[u8], international: bool) -> Option<usize> {
     let text = text.get(..DOMAIN_BYTES_MAX).unwrap_or(text);
     let inside = |b: &u8| {
         b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-') || (international && *b >= 0x80)

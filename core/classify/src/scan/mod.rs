@@ -45,7 +45,7 @@ enum LiteralSearcher {
 const OTHERS: [&str; 5] = ["eyJ", "{SSHA", "earer ", "assword is ", "assword was "];
 
 /// Returns all literals in index order.
-fn literals() -> impl Iterator<Item = &'static str> {
+fn all_literals() -> impl Iterator<Item = &'static str> {
     OTHERS.into_iter().chain(PLAIN.iter().map(|token| token.prefix))
 }
 
@@ -62,13 +62,13 @@ impl Scanner {
         let vectors = packed::Config::new()
             .match_kind(packed::MatchKind::LeftmostFirst)
             .builder()
-            .extend(literals())
+            .extend(all_literals())
             .build();
         let literals = match vectors {
             Some(vectors) => LiteralSearcher::Vectors(vectors),
             None => AhoCorasick::builder()
                 .match_kind(MatchKind::LeftmostFirst)
-                .build(literals())
+                .build(all_literals())
                 .map_or(LiteralSearcher::None, LiteralSearcher::Automaton),
         };
         Self { literals }
@@ -77,11 +77,17 @@ impl Scanner {
     /// Returns the non-overlapping matches in `text`, in order.
     #[must_use]
     pub fn find<'a>(&'a self, text: &'a [u8]) -> ScanMatches<'a> {
-        ScanMatches { scanner: self, text, at: 0, literal: NextLiteral::Unknown, floor: 0 }
+        ScanMatches {
+            scanner: self,
+            text,
+            offset: 0,
+            literal: NextLiteral::Unknown,
+            previous_end: 0,
+        }
     }
 
     /// Returns the offset and index of the first literal at or after `from`.
-    fn literal(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
+    fn find_literal(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
         match &self.literals {
             LiteralSearcher::Vectors(searcher) => searcher
                 .find_in(text, (from..text.len()).into())
@@ -91,7 +97,7 @@ impl Scanner {
                 .map(|found| (found.start(), found.pattern().as_usize())),
             LiteralSearcher::None => (from..text.len()).find_map(|start| {
                 let rest = text.get(start..)?;
-                let number = literals().position(|l| rest.starts_with(l.as_bytes()))?;
+                let number = all_literals().position(|l| rest.starts_with(l.as_bytes()))?;
                 Some((start, number))
             }),
         }
@@ -112,10 +118,10 @@ pub struct ScanMatches<'a> {
     scanner: &'a Scanner,
     text: &'a [u8],
     /// The offset of the next byte to examine.
-    at: usize,
+    offset: usize,
     literal: NextLiteral,
     /// The end of the previous match. The next match cannot start before it.
-    floor: usize,
+    previous_end: usize,
 }
 
 /// The class of a byte, which selects the detectors to run.
@@ -133,7 +139,7 @@ enum TriggerByte {
     Underscore,
 }
 
-const fn triggers() -> [TriggerByte; 256] {
+const fn build_trigger_table() -> [TriggerByte; 256] {
     let mut table = [TriggerByte::Nothing; 256];
     let mut digit = b'0' as usize;
     while digit <= b'9' as usize {
@@ -151,9 +157,9 @@ const fn triggers() -> [TriggerByte; 256] {
     table
 }
 
-static TRIGGERS: [TriggerByte; 256] = triggers();
+static TRIGGERS: [TriggerByte; 256] = build_trigger_table();
 
-fn trigger(byte: u8) -> TriggerByte {
+fn trigger_for_byte(byte: u8) -> TriggerByte {
     TRIGGERS.get(usize::from(byte)).copied().unwrap_or(TriggerByte::Nothing)
 }
 
@@ -161,28 +167,28 @@ fn trigger(byte: u8) -> TriggerByte {
 const STEP_BYTES: usize = 8;
 
 /// Returns a word in which every byte is `byte`.
-const fn all(byte: u8) -> u64 {
+const fn broadcast_byte(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; STEP_BYTES])
 }
 
 /// Sets the high bit of each byte of `word` that is in `$`..=`@` or is `_`. This covers all trigger
 /// bytes and little ordinary text.
-fn possible(word: u64) -> u64 {
-    let low = word & all(0x7f);
-    let from_dollar = low + all(0x80 - b'$');
-    let beyond_at = low + all(0x7f - b'@');
-    let no_underscore = (low ^ all(b'_')) + all(0x7f);
-    ((from_dollar & !beyond_at) | !no_underscore) & !word & all(0x80)
+fn trigger_candidate_mask(word: u64) -> u64 {
+    let low = word & broadcast_byte(0x7f);
+    let from_dollar = low + broadcast_byte(0x80 - b'$');
+    let beyond_at = low + broadcast_byte(0x7f - b'@');
+    let no_underscore = (low ^ broadcast_byte(b'_')) + broadcast_byte(0x7f);
+    ((from_dollar & !beyond_at) | !no_underscore) & !word & broadcast_byte(0x80)
 }
 
 /// Returns the offset of the first trigger byte at or after `from`.
 fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(step) = text.get(at..).and_then(|rest| rest.first_chunk::<STEP_BYTES>()) {
-        let mut mask = possible(u64::from_le_bytes(*step));
+        let mut mask = trigger_candidate_mask(u64::from_le_bytes(*step));
         while mask != 0 {
             let place = mask.trailing_zeros() as usize / 8;
-            if step.get(place).is_some_and(|b| trigger(*b) != TriggerByte::Nothing) {
+            if step.get(place).is_some_and(|b| trigger_for_byte(*b) != TriggerByte::Nothing) {
                 return Some(at + place);
             }
             mask &= mask - 1;
@@ -190,7 +196,7 @@ fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
         at += STEP_BYTES;
     }
     let rest = text.get(at..)?;
-    rest.iter().position(|b| trigger(*b) != TriggerByte::Nothing).map(|place| at + place)
+    rest.iter().position(|b| trigger_for_byte(*b) != TriggerByte::Nothing).map(|place| at + place)
 }
 
 /// The result of running the detectors at one position.
@@ -208,19 +214,19 @@ impl Iterator for ScanMatches<'_> {
             let literal = self.next_literal();
             let limit = literal.map_or(self.text.len(), |(start, _)| start);
             let ahead = self.text.get(..limit).unwrap_or_default();
-            let look = match next_trigger(ahead, self.at) {
-                Some(at) => self.look(at),
+            let look = match next_trigger(ahead, self.offset) {
+                Some(at) => self.match_at_trigger(at),
                 None => {
                     let (start, number) = literal?;
                     self.literal = NextLiteral::Unknown;
-                    self.look_at_literal(start, number)
+                    self.match_at_literal(start, number)
                 }
             };
             match look {
-                ScanStep::On(at) => self.at = at,
+                ScanStep::On(at) => self.offset = at,
                 ScanStep::Found(kind, range) => {
-                    self.at = range.end;
-                    self.floor = range.end;
+                    self.offset = range.end;
+                    self.previous_end = range.end;
                     return Some(ScanMatch { kind, range });
                 }
             }
@@ -230,12 +236,13 @@ impl Iterator for ScanMatches<'_> {
 
 impl ScanMatches<'_> {
     fn next_literal(&mut self) -> Option<(usize, usize)> {
-        let stale = matches!(self.literal, NextLiteral::At(start, _) if start < self.at);
+        let stale = matches!(self.literal, NextLiteral::At(start, _) if start < self.offset);
         if stale || matches!(self.literal, NextLiteral::Unknown) {
-            self.literal = match self.scanner.literal(self.text, self.at.min(self.text.len())) {
-                Some((start, number)) => NextLiteral::At(start, number),
-                None => NextLiteral::None,
-            };
+            self.literal =
+                match self.scanner.find_literal(self.text, self.offset.min(self.text.len())) {
+                    Some((start, number)) => NextLiteral::At(start, number),
+                    None => NextLiteral::None,
+                };
         }
         match self.literal {
             NextLiteral::At(start, number) => Some((start, number)),
@@ -243,56 +250,62 @@ impl ScanMatches<'_> {
         }
     }
 
-    fn look(&self, at: usize) -> ScanStep {
+    fn match_at_trigger(&self, at: usize) -> ScanStep {
         let byte = self.text.get(at).copied().unwrap_or(0);
-        let found = match trigger(byte) {
+        let found = match trigger_for_byte(byte) {
             TriggerByte::Digit => {
-                let run = number::run(self.text, at);
-                if number::can_start(self.text, at, run) {
-                    return number::at_digits(self.text, at, run, self.floor);
+                let run = number::digit_run_length(self.text, at);
+                if number::can_start_match(self.text, at, run) {
+                    return number::match_at_digits(self.text, at, run, self.previous_end);
                 }
                 return ScanStep::On(at + run);
             }
-            TriggerByte::At => secret::in_url(self.text, at, self.floor)
-                .or_else(|| mail::at(self.text, at, self.floor)),
-            TriggerByte::Dollar => secret::hash(self.text, at),
-            TriggerByte::Colon => network::at_colon(self.text, at, self.floor)
-                .or_else(|| secret::assigned(self.text, at)),
-            TriggerByte::Equals => secret::token(self.text, at, self.floor, &tokens::ASSIGNED)
-                .or_else(|| secret::assigned(self.text, at)),
-            TriggerByte::Dash => network::at_dash(self.text, at, self.floor)
-                .or_else(|| secret::at_dash(self.text, at, self.floor)),
-            TriggerByte::Dot => secret::token(self.text, at, self.floor, &tokens::DOTTED),
-            TriggerByte::Underscore => secret::at_underscore(self.text, at, self.floor),
-            TriggerByte::Plus => number::at_plus(self.text, at),
+            TriggerByte::At => secret::match_url_password(self.text, at, self.previous_end)
+                .or_else(|| mail::match_email(self.text, at, self.previous_end)),
+            TriggerByte::Dollar => secret::match_password_hash(self.text, at),
+            TriggerByte::Colon => network::match_mac_or_ipv6(self.text, at, self.previous_end)
+                .or_else(|| secret::match_assigned_secret(self.text, at)),
+            TriggerByte::Equals => {
+                secret::match_token(self.text, at, self.previous_end, &tokens::ASSIGNED)
+                    .or_else(|| secret::match_assigned_secret(self.text, at))
+            }
+            TriggerByte::Dash => network::match_dashed_mac(self.text, at, self.previous_end)
+                .or_else(|| secret::match_at_dash(self.text, at, self.previous_end)),
+            TriggerByte::Dot => {
+                secret::match_token(self.text, at, self.previous_end, &tokens::DOTTED)
+            }
+            TriggerByte::Underscore => {
+                secret::match_at_underscore(self.text, at, self.previous_end)
+            }
+            TriggerByte::Plus => number::match_international_phone(self.text, at),
             TriggerByte::Nothing => None,
         };
         found.map_or(ScanStep::On(at + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 
-    fn look_at_literal(&self, start: usize, number: usize) -> ScanStep {
-        let found = secret::literal(self.text, start, number);
+    fn match_at_literal(&self, start: usize, number: usize) -> ScanStep {
+        let found = secret::match_at_literal(self.text, start, number);
         found.map_or(ScanStep::On(start + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 }
 
 /// Returns the byte before `at`, if any.
-fn before(text: &[u8], at: usize) -> Option<u8> {
+fn byte_before(text: &[u8], at: usize) -> Option<u8> {
     text.get(at.checked_sub(1)?).copied()
 }
 
 /// Returns true if `byte` is an ASCII word character. Other scripts are excluded because many put
 /// no space between a word and a number.
-fn is_word(byte: Option<u8>) -> bool {
+fn is_word_byte(byte: Option<u8>) -> bool {
     byte.is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
 /// Returns true if a word in the `distance` bytes before `at` starts with one of `words`, ignoring
 /// case.
-fn near(text: &[u8], at: usize, distance: usize, words: &[&str]) -> bool {
+fn has_keyword_before(text: &[u8], at: usize, distance: usize, words: &[&str]) -> bool {
     let first = at.saturating_sub(distance);
     let ahead = text.get(first..at).unwrap_or_default();
-    let mut inside = before(text, first).is_some_and(|b| b.is_ascii_alphabetic());
+    let mut inside = byte_before(text, first).is_some_and(|b| b.is_ascii_alphabetic());
     ahead.iter().enumerate().any(|(place, byte)| {
         let starts = byte.is_ascii_alphabetic() && !inside;
         inside = byte.is_ascii_alphabetic();

@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use super::{DetectorMatch, before, is_word};
+use super::{DetectorMatch, byte_before, is_word_byte};
 use crate::tags::DataCategory;
 
 /// The maximum length of an IPv6 address, in bytes.
@@ -14,7 +14,7 @@ const IPV6_BYTES_MIN: usize = 8;
 const MAC_BYTES: usize = 17;
 
 /// Matches a MAC or IPv6 address around the `:` at `at`.
-pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let hex = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
     if !hex(text.get(at + 1)) || at == 0 || !hex(text.get(at - 1)) {
         return None;
@@ -27,10 +27,10 @@ pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let rest = rest.get(..IPV6_BYTES_MAX).unwrap_or(rest);
     let length = rest.iter().position(|b| !part(b)).unwrap_or(rest.len());
     let length = length - rest.get(..length)?.iter().rev().take_while(|b| **b == b'.').count();
-    if is_word(before(text, start)) || is_word(text.get(start + length).copied()) {
+    if is_word_byte(byte_before(text, start)) || is_word_byte(text.get(start + length).copied()) {
         return None;
     }
-    if let Some(hit) = mac(text, start, b':') {
+    if let Some(hit) = match_mac(text, start, b':') {
         return Some(hit);
     }
     let whole = text.get(start..start + length)?;
@@ -41,23 +41,23 @@ pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
 }
 
 /// Matches a MAC address whose first `-` is at `at`.
-pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_dashed_mac(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     if text.get(at + 3) != Some(&b'-') {
         return None;
     }
     let start = at.checked_sub(2).filter(|start| *start >= floor)?;
-    mac(text, start, b'-')
+    match_mac(text, start, b'-')
 }
 
 /// Matches a MAC address at `start` whose separator is `sign`.
-fn mac(text: &[u8], start: usize, sign: u8) -> DetectorMatch {
+fn match_mac(text: &[u8], start: usize, sign: u8) -> DetectorMatch {
     let whole = text.get(start..start + MAC_BYTES)?;
     let pairs = whole.chunks(3).all(|chunk| match chunk {
         [a, b, c] => a.is_ascii_hexdigit() && b.is_ascii_hexdigit() && *c == sign,
         [a, b] => a.is_ascii_hexdigit() && b.is_ascii_hexdigit(),
         _ => false,
     });
-    let around = |byte: Option<u8>| is_word(byte) || byte == Some(sign);
-    let alone = !around(before(text, start)) && !around(text.get(start + MAC_BYTES).copied());
+    let around = |byte: Option<u8>| is_word_byte(byte) || byte == Some(sign);
+    let alone = !around(byte_before(text, start)) && !around(text.get(start + MAC_BYTES).copied());
     (pairs && alone).then(|| (DataCategory::Mac, start..start + MAC_BYTES))
 }

@@ -1,6 +1,6 @@
 //! Finds phone, card, account and identity numbers in text, starting at their first digit.
 
-use super::{DetectorMatch, ScanStep, before, is_word, near, secret};
+use super::{DetectorMatch, ScanStep, byte_before, has_keyword_before, is_word_byte, secret};
 use crate::detectors::{checksums, national_ids};
 use crate::tags::DataCategory;
 
@@ -10,13 +10,13 @@ const RUN_MAX: usize = 19;
 const IDENTITY_BYTES_MAX: usize = 18;
 
 /// Returns the number of consecutive digits at `at`.
-pub(super) fn run(text: &[u8], at: usize) -> usize {
+pub(super) fn digit_run_length(text: &[u8], at: usize) -> usize {
     text.get(at..).unwrap_or_default().iter().take_while(|b| b.is_ascii_digit()).count()
 }
 
 /// Returns the end offset if digit groups of the given `lengths` begin at `start`, with separators
 /// that `sign` accepts.
-fn grouped(
+fn digit_groups_end(
     text: &[u8],
     start: usize,
     lengths: &[usize],
@@ -30,7 +30,7 @@ fn grouped(
             }
             at += 1;
         }
-        if run(text, at) != *length {
+        if digit_run_length(text, at) != *length {
             return None;
         }
         at += length;
@@ -40,27 +40,28 @@ fn grouped(
 
 /// Returns true if `start..end` is not part of a longer token. Commas and slashes count as list
 /// separators.
-fn alone(text: &[u8], start: usize, end: usize) -> bool {
+fn is_standalone(text: &[u8], start: usize, end: usize) -> bool {
     let joined = |sign: Option<u8>, next: Option<u8>| {
         matches!(sign, Some(b'-' | b'.')) && next.is_some_and(|b| b.is_ascii_digit())
     };
     let earlier = start.checked_sub(2).and_then(|at| text.get(at).copied());
-    !is_word(before(text, start))
-        && !is_word(text.get(end).copied())
-        && !joined(before(text, start), earlier)
-        && before(text, start) != Some(b'-')
+    !is_word_byte(byte_before(text, start))
+        && !is_word_byte(text.get(end).copied())
+        && !joined(byte_before(text, start), earlier)
+        && byte_before(text, start) != Some(b'-')
         && text.get(end) != Some(&b'-')
         && !joined(text.get(end).copied(), text.get(end + 1).copied())
 }
 
-fn string(text: &[u8], start: usize, end: usize) -> Option<&str> {
+fn slice_as_str(text: &[u8], start: usize, end: usize) -> Option<&str> {
     std::str::from_utf8(text.get(start..end)?).ok()
 }
 
 /// Returns true if a match could start with the `length` digits at `at`. The adjacent bytes rule
 /// out most runs.
-pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
-    let after_letter = before(text, at).map(|b| (b.is_ascii_uppercase(), b.is_ascii_lowercase()));
+pub(super) fn can_start_match(text: &[u8], at: usize, length: usize) -> bool {
+    let after_letter =
+        byte_before(text, at).map(|b| (b.is_ascii_uppercase(), b.is_ascii_lowercase()));
     match (after_letter, text.get(at + length)) {
         (Some((_, true)), _) => false,
         (Some((true, _)), _) => length >= 2,
@@ -73,22 +74,23 @@ pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
 
 /// Matches a value that starts with the `length` digits at `at`. If there is none, scanning resumes
 /// after the digits.
-pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> ScanStep {
+pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> ScanStep {
     let end = at + length;
     let hit = match (length, text.get(end)) {
-        _ if before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
-            after_letters(text, at, length, floor)
+        _ if byte_before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
+            match_letter_prefixed(text, at, length, floor)
         }
-        (13..=RUN_MAX, _) => card(text, at, end).filter(|_| secret::card_word_near(text, at)),
+        (13..=RUN_MAX, _) => {
+            match_card(text, at, end).filter(|_| secret::has_card_keyword_before(text, at))
+        }
         // Most runs end here: short, and nothing that joins them to the next.
         (3..=7, Some(b'-' | b' ' | b'.' | b')' | b'+' | b'/' | b'A'..=b'F'))
-        | (1..=2, Some(b'.')) => {
-            grouped_number(text, at, length).or_else(|| national_phone(text, at, length))
-        }
-        (1..=2, _) => national_phone(text, at, length),
-        (8, Some(b'A'..=b'Z' | b'-')) => dni(text, at),
-        (7, Some(b'A'..=b'W')) => identity_at(text, at),
-        (8..=12, _) => named_phone(text, at, end),
+        | (1..=2, Some(b'.')) => match_grouped_number(text, at, length)
+            .or_else(|| match_national_phone(text, at, length)),
+        (1..=2, _) => match_national_phone(text, at, length),
+        (8, Some(b'A'..=b'Z' | b'-')) => match_spanish_dni(text, at),
+        (7, Some(b'A'..=b'W')) => match_national_id(text, at),
+        (8..=12, _) => match_phone_by_keyword(text, at, end),
         _ => None,
     };
     match hit {
@@ -98,50 +100,52 @@ pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> 
 }
 
 /// Matches a number that is written in groups of digits.
-fn grouped_number(text: &[u8], at: usize, length: usize) -> DetectorMatch {
+fn match_grouped_number(text: &[u8], at: usize, length: usize) -> DetectorMatch {
     match length {
         1..=3 if text.get(at + length) == Some(&b'.') => {
-            ipv4(text, at).or_else(|| identity_at(text, at))
+            match_ipv4(text, at).or_else(|| match_national_id(text, at))
         }
-        3 => ssn(text, at).or_else(|| american_phone(text, at)),
-        4 => grouped_card(text, at),
-        6 => identity_at(text, at),
+        3 => match_ssn(text, at).or_else(|| match_american_phone(text, at)),
+        4 => match_grouped_card(text, at),
+        6 => match_national_id(text, at),
         _ => None,
     }
 }
 
-fn ssn(text: &[u8], at: usize) -> DetectorMatch {
-    let end = grouped(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
-    let number = string(text, at, end)?;
-    (alone(text, at, end) && crate::detectors::formats::ssn(number))
+fn match_ssn(text: &[u8], at: usize) -> DetectorMatch {
+    let end = digit_groups_end(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
+    let number = slice_as_str(text, at, end)?;
+    (is_standalone(text, at, end) && crate::detectors::formats::is_ssn(number))
         .then_some((DataCategory::NationalId, at..end))
 }
 
-fn american_phone(text: &[u8], at: usize) -> DetectorMatch {
+fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
     let first = text.get(at).copied()?;
-    let bracket = before(text, at) == Some(b'(');
+    let bracket = byte_before(text, at) == Some(b'(');
     let lengths: &[usize] = &[3, 3, 4];
     let end = if bracket {
         // `(415) 555-2671`
-        let gap = run_of(text, at + 3, b") ").min(2);
-        let rest =
-            grouped(text, at + 3 + gap, &[3, 4], |_, sign| matches!(sign, b'-' | b'.' | b' '));
+        let gap = byte_run_length(text, at + 3, b") ").min(2);
+        let rest = digit_groups_end(text, at + 3 + gap, &[3, 4], |_, sign| {
+            matches!(sign, b'-' | b'.' | b' ')
+        });
         rest.filter(|_| text.get(at + 3) == Some(&b')'))?
     } else {
         let sign = text.get(at + 3).copied()?;
-        let end = grouped(text, at, lengths, |place, s| s == sign || (place == 1 && s == b'-'))?;
+        let end =
+            digit_groups_end(text, at, lengths, |place, s| s == sign || (place == 1 && s == b'-'))?;
         // Three groups with spaces are as likely something else.
         Some(end).filter(|_| matches!(sign, b'-' | b'.') || text.get(at + 7) == Some(&b'-'))?
     };
     let start = if bracket { at - 1 } else { at };
     let possible = matches!(first, b'2'..=b'9');
-    let ends = !is_word(text.get(end).copied()) && text.get(end) != Some(&b'-');
-    let starts = bracket || alone(text, at, end) || before(text, at) == Some(b'-');
+    let ends = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
+    let starts = bracket || is_standalone(text, at, end) || byte_before(text, at) == Some(b'-');
     (possible && starts && ends).then_some((DataCategory::Phone, start..end))
 }
 
 /// Returns the number of consecutive bytes at `at` that are in `of`.
-fn run_of(text: &[u8], at: usize, of: &[u8]) -> usize {
+fn byte_run_length(text: &[u8], at: usize, of: &[u8]) -> usize {
     text.get(at..).unwrap_or_default().iter().take_while(|b| of.contains(b)).count()
 }
 
@@ -153,12 +157,12 @@ const PHONE_WORD_DISTANCE: usize = 14;
 
 /// Matches a grouped phone number without a `+`, whose first group has `length` digits. It needs
 /// either a keyword or a distinctive format.
-fn national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
-    let (end, digits) = spread(text, at);
-    if !(9..=17).contains(&digits) || !alone(text, at, end) {
+fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
+    let (end, digits) = scan_separated_digits(text, at);
+    if !(9..=17).contains(&digits) || !is_standalone(text, at, end) {
         return None;
     }
-    let is_grouped = |lengths: &[usize]| grouped(text, at, lengths, |_, _| true).is_some();
+    let is_grouped = |lengths: &[usize]| digit_groups_end(text, at, lengths, |_, _| true).is_some();
     let is_pairs = digits == 10 && is_grouped(&[2; 5]);
     if !is_pairs && (is_grouped(&[4, 2, 2]) || is_grouped(&[2, 2, 4])) {
         return None; // a date
@@ -176,18 +180,19 @@ fn national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
             }
             _ => false,
         };
-    let is_named = || digits <= 13 && near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
-    let start = at - usize::from(before(text, at) == Some(b'('));
+    let is_named =
+        || digits <= 13 && has_keyword_before(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
+    let start = at - usize::from(byte_before(text, at) == Some(b'('));
     (has_form || is_named()).then_some((DataCategory::Phone, start..end))
 }
 
-fn named_phone(text: &[u8], at: usize, end: usize) -> DetectorMatch {
-    let named = near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
-    (named && alone(text, at, end)).then_some((DataCategory::Phone, at..end))
+fn match_phone_by_keyword(text: &[u8], at: usize, end: usize) -> DetectorMatch {
+    let named = has_keyword_before(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
+    (named && is_standalone(text, at, end)).then_some((DataCategory::Phone, at..end))
 }
 
 /// Returns the end offset and digit count of a sequence of digits and separators.
-fn spread(text: &[u8], start: usize) -> (usize, usize) {
+fn scan_separated_digits(text: &[u8], start: usize) -> (usize, usize) {
     let (mut at, mut digits) = (start, 0);
     let mut end = start;
     while let Some(byte) = text.get(at) {
@@ -203,39 +208,42 @@ fn spread(text: &[u8], start: usize) -> (usize, usize) {
 }
 
 /// Matches an international phone number that starts with the `+` at `at`.
-pub(super) fn at_plus(text: &[u8], at: usize) -> DetectorMatch {
-    if !text.get(at + 1).is_some_and(|b| matches!(b, b'1'..=b'9')) || is_word(before(text, at)) {
+pub(super) fn match_international_phone(text: &[u8], at: usize) -> DetectorMatch {
+    if !text.get(at + 1).is_some_and(|b| matches!(b, b'1'..=b'9'))
+        || is_word_byte(byte_before(text, at))
+    {
         return None;
     }
     // A phone number has at most fifteen digits. Digits after a space may belong to the next number
     // in the text.
-    let (end, digits) = spread(text, at + 1);
-    if (8..=15).contains(&digits) && !is_word(text.get(end).copied()) {
+    let (end, digits) = scan_separated_digits(text, at + 1);
+    if (8..=15).contains(&digits) && !is_word_byte(text.get(end).copied()) {
         return Some((DataCategory::Phone, at..end));
     }
-    let single = at + 1 + run(text, at + 1);
-    ((9..=16).contains(&(single - at)) && !is_word(text.get(single).copied()))
+    let single = at + 1 + digit_run_length(text, at + 1);
+    ((9..=16).contains(&(single - at)) && !is_word_byte(text.get(single).copied()))
         .then_some((DataCategory::Phone, at..single))
 }
 
-fn card(text: &[u8], start: usize, end: usize) -> DetectorMatch {
-    let number = string(text, start, end)?;
-    (alone(text, start, end) && checksums::card(number)).then_some((DataCategory::Card, start..end))
+fn match_card(text: &[u8], start: usize, end: usize) -> DetectorMatch {
+    let number = slice_as_str(text, start, end)?;
+    (is_standalone(text, start, end) && checksums::is_card_number(number))
+        .then_some((DataCategory::Card, start..end))
 }
 
 /// Matches a card number written in groups. The format is distinctive, so no keyword is required.
-fn grouped_card(text: &[u8], at: usize) -> DetectorMatch {
+fn match_grouped_card(text: &[u8], at: usize) -> DetectorMatch {
     let sign = text.get(at + 4).copied().filter(|sign| matches!(sign, b' ' | b'-'))?;
     let same = |_: usize, s: u8| s == sign;
     let lengths: [&[usize]; 3] = [&[4, 4, 4, 4], &[4, 6, 5], &[4, 6, 4]];
     lengths.iter().find_map(|lengths| {
-        let end = grouped(text, at, lengths, same)?;
-        card(text, at, end)
+        let end = digit_groups_end(text, at, lengths, same)?;
+        match_card(text, at, end)
     })
 }
 
 /// Matches an IPv4 address. One octet must exceed 99, which excludes most version numbers.
-fn ipv4(text: &[u8], at: usize) -> DetectorMatch {
+fn match_ipv4(text: &[u8], at: usize) -> DetectorMatch {
     let mut end = at;
     let mut largest = 0_u32;
     for place in 0..4 {
@@ -245,29 +253,29 @@ fn ipv4(text: &[u8], at: usize) -> DetectorMatch {
             }
             end += 1;
         }
-        let length = run(text, end);
+        let length = digit_run_length(text, end);
         let octet: u32 =
-            string(text, end, end + length)?.parse().ok().filter(|octet| *octet < 256)?;
+            slice_as_str(text, end, end + length)?.parse().ok().filter(|octet| *octet < 256)?;
         if length > 3 {
             return None;
         }
         largest = largest.max(octet);
         end += length;
     }
-    (largest > 99 && alone(text, at, end)).then_some((DataCategory::Ip, at..end))
+    (largest > 99 && is_standalone(text, at, end)).then_some((DataCategory::Ip, at..end))
 }
 
 /// Matches a Spanish DNI: eight digits and a check letter.
-fn dni(text: &[u8], at: usize) -> DetectorMatch {
+fn match_spanish_dni(text: &[u8], at: usize) -> DetectorMatch {
     let end = at + 8 + usize::from(text.get(at + 8) == Some(&b'-')) + 1;
-    let number = string(text, at, end)?;
+    let number = slice_as_str(text, at, end)?;
     let letter = number.ends_with(|c: char| c.is_ascii_uppercase());
-    (letter && alone(text, at, end) && checksums::dni(number))
+    (letter && is_standalone(text, at, end) && checksums::is_spanish_dni(number))
         .then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches an identity number with distinctive separators or letters.
-fn identity_at(text: &[u8], at: usize) -> DetectorMatch {
+fn match_national_id(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
     let rest = rest.get(..IDENTITY_BYTES_MAX).unwrap_or(rest);
     let part = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'+');
@@ -275,44 +283,44 @@ fn identity_at(text: &[u8], at: usize) -> DetectorMatch {
     let length = length
         - rest.get(..length)?.iter().rev().take_while(|b| !b.is_ascii_alphanumeric()).count();
     let end = at + length;
-    let number = string(text, at, end)?;
+    let number = slice_as_str(text, at, end)?;
     let marked = number.contains(|c: char| !c.is_ascii_digit());
-    (marked && alone(text, at, end) && national_ids::in_text(number))
+    (marked && is_standalone(text, at, end) && national_ids::is_distinctive_id(number))
         .then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches a value with letters before its digits, such as an IBAN or a British or Italian identity
 /// number.
-fn after_letters(text: &[u8], at: usize, length: usize, floor: usize) -> DetectorMatch {
+fn match_letter_prefixed(text: &[u8], at: usize, length: usize, floor: usize) -> DetectorMatch {
     let ahead = text.get(floor..at)?;
     let letters = ahead.iter().rev().take_while(|b| b.is_ascii_uppercase()).count();
     let start = at - letters;
-    if is_word(before(text, start)) {
+    if is_word_byte(byte_before(text, start)) {
         return None;
     }
     match (letters, length) {
-        (2, 2..) => iban(text, start).or_else(|| nino(text, start)),
-        (6, 2) => word_identity(text, start, 16),
-        (1, 7) => word_identity(text, start, 9),
-        (1, 9) => word_identity(text, start, 10),
-        (4, 6) => word_identity(text, start, 18),
+        (2, 2..) => match_iban(text, start).or_else(|| match_british_nino(text, start)),
+        (6, 2) => match_fixed_length_id(text, start, 16),
+        (1, 7) => match_fixed_length_id(text, start, 9),
+        (1, 9) => match_fixed_length_id(text, start, 10),
+        (4, 6) => match_fixed_length_id(text, start, 18),
         _ => None,
     }
 }
 
-fn nino(text: &[u8], start: usize) -> DetectorMatch {
-    [9, 13].into_iter().find_map(|length| word_identity(text, start, length))
+fn match_british_nino(text: &[u8], start: usize) -> DetectorMatch {
+    [9, 13].into_iter().find_map(|length| match_fixed_length_id(text, start, length))
 }
 
-fn word_identity(text: &[u8], start: usize, length: usize) -> DetectorMatch {
-    let number = string(text, start, start + length)?;
-    let ends = !is_word(text.get(start + length).copied());
-    (ends && national_ids::in_text(number))
+fn match_fixed_length_id(text: &[u8], start: usize, length: usize) -> DetectorMatch {
+    let number = slice_as_str(text, start, start + length)?;
+    let ends = !is_word_byte(text.get(start + length).copied());
+    (ends && national_ids::is_distinctive_id(number))
         .then_some((DataCategory::NationalId, start..start + length))
 }
 
 /// Matches an IBAN, with or without spaces.
-fn iban(text: &[u8], start: usize) -> DetectorMatch {
+fn match_iban(text: &[u8], start: usize) -> DetectorMatch {
     let length = checksums::iban_length(text.get(start..start + 2)?)?;
     let (mut at, mut taken) = (start, 0);
     let mut compact = [0_u8; checksums::IBAN_MAX];
@@ -327,6 +335,6 @@ fn iban(text: &[u8], start: usize) -> DetectorMatch {
         }
         at += 1;
     }
-    let right = checksums::iban_check(compact.get(..length)?);
-    (right && !is_word(text.get(at).copied())).then_some((DataCategory::Iban, start..at))
+    let right = checksums::passes_iban_checksum(compact.get(..length)?);
+    (right && !is_word_byte(text.get(at).copied())).then_some((DataCategory::Iban, start..at))
 }

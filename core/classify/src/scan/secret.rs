@@ -1,7 +1,9 @@
 //! Finds passwords, keys and tokens in text.
 
-use super::{DetectorMatch, OTHERS, before, is_word, near};
-use crate::detectors::tokens::{DASHED, PLAIN, TokenFormat, UNDERSCORED, around, jwt_end};
+use super::{DetectorMatch, OTHERS, byte_before, has_keyword_before, is_word_byte};
+use crate::detectors::tokens::{
+    DASHED, PLAIN, TokenFormat, UNDERSCORED, find_token_around, jwt_end,
+};
 use crate::tags::DataCategory;
 
 /// Lowercase word endings that introduce a password or a key.
@@ -51,34 +53,35 @@ const HASHES: [&[u8]; 16] = [
     b"$H$",
 ];
 
-fn is_hash(byte: u8) -> bool {
+fn is_hash_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(byte, b'$' | b'.' | b'/' | b'=' | b',' | b'+' | b'_' | b'-' | b':')
 }
 
 /// Returns the number of consecutive bytes at `start` that pass `test`.
-fn run(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usize {
+fn byte_run_length(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usize {
     text.get(start..).unwrap_or_default().iter().take_while(|b| test(**b)).count()
 }
 
 /// Matches the secret introduced by the literal with index `number`, which was found at `start`.
-pub(super) fn literal(text: &[u8], start: usize, number: usize) -> DetectorMatch {
+pub(super) fn match_at_literal(text: &[u8], start: usize, number: usize) -> DetectorMatch {
     let Some(literal) = OTHERS.get(number) else {
         let token = PLAIN.get(number - OTHERS.len())?;
-        let end = token.end(text, start)?;
-        return (!is_word(before(text, start))).then_some((DataCategory::Key, start..end));
+        let end = token.match_end(text, start)?;
+        return (!is_word_byte(byte_before(text, start)))
+            .then_some((DataCategory::Key, start..end));
     };
     match *literal {
         "eyJ" => {
             let end = jwt_end(text, start)?;
-            (!is_word(before(text, start))).then_some((DataCategory::Key, start..end))
+            (!is_word_byte(byte_before(text, start))).then_some((DataCategory::Key, start..end))
         }
-        "earer " => bearer(text, start + literal.len()),
-        "assword is " | "assword was " => {
-            password(text, start + literal.len()).map(|range| (DataCategory::Key, range))
-        }
+        "earer " => match_bearer_token(text, start + literal.len()),
+        "assword is " | "assword was " => likely_password_range(text, start + literal.len())
+            .map(|range| (DataCategory::Key, range)),
         _ => {
-            let length = run(text, start, |b| is_hash(b) || matches!(b, b'{' | b'}'));
+            let length =
+                byte_run_length(text, start, |b| is_hash_byte(b) || matches!(b, b'{' | b'}'));
             let end = start + length;
             (length >= HASH_BYTES_MIN).then_some((DataCategory::Password, start..end))
         }
@@ -86,40 +89,46 @@ pub(super) fn literal(text: &[u8], start: usize, number: usize) -> DetectorMatch
 }
 
 /// Matches a token whose prefix ends with the separator at `at`.
-pub(super) fn token(text: &[u8], at: usize, floor: usize, forms: &[TokenFormat]) -> DetectorMatch {
-    let (start, end) = around(text, at, forms)?;
-    (start >= floor && !is_word(before(text, start))).then_some((DataCategory::Key, start..end))
+pub(super) fn match_token(
+    text: &[u8],
+    at: usize,
+    floor: usize,
+    forms: &[TokenFormat],
+) -> DetectorMatch {
+    let (start, end) = find_token_around(text, at, forms)?;
+    (start >= floor && !is_word_byte(byte_before(text, start)))
+        .then_some((DataCategory::Key, start..end))
 }
 
 /// Matches a private key, password hash or token at a `-`.
-pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    match before(text, at) {
-        Some(b) if b.is_ascii_alphabetic() => {
-            token(text, at, floor, &DASHED).or_else(|| marked_hash(text, at, floor, b"SCRAM-"))
-        }
+pub(super) fn match_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+    match byte_before(text, at) {
+        Some(b) if b.is_ascii_alphabetic() => match_token(text, at, floor, &DASHED)
+            .or_else(|| match_prefixed_hash(text, at, floor, b"SCRAM-")),
         Some(b'-') => None,
-        _ if text.get(at..)?.starts_with(b"-----BEGIN ") => private_key(text, at),
+        _ if text.get(at..)?.starts_with(b"-----BEGIN ") => match_private_key(text, at),
         _ => None,
     }
 }
 
 /// Matches a token or password hash at a `_`.
-pub(super) fn at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    token(text, at, floor, &UNDERSCORED).or_else(|| marked_hash(text, at, floor, b"pbkdf2_"))
+pub(super) fn match_at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+    match_token(text, at, floor, &UNDERSCORED)
+        .or_else(|| match_prefixed_hash(text, at, floor, b"pbkdf2_"))
 }
 
 /// Matches a password hash whose prefix `mark` ends at `at`.
-fn marked_hash(text: &[u8], at: usize, floor: usize, mark: &[u8]) -> DetectorMatch {
+fn match_prefixed_hash(text: &[u8], at: usize, floor: usize, mark: &[u8]) -> DetectorMatch {
     let start = (at + 1).checked_sub(mark.len()).filter(|start| *start >= floor)?;
     if text.get(start..=at) != Some(mark) {
         return None;
     }
-    let length = run(text, start, is_hash);
+    let length = byte_run_length(text, start, is_hash_byte);
     let parts = text.get(start..start + length)?.contains(&b'$');
     (length >= HASH_BYTES_MIN && parts).then_some((DataCategory::Password, start..start + length))
 }
 
-fn private_key(text: &[u8], start: usize) -> DetectorMatch {
+fn match_private_key(text: &[u8], start: usize) -> DetectorMatch {
     let rest = text.get(start..)?;
     let rest = rest.get(..PRIVATE_KEY_BYTES_MAX).unwrap_or(rest);
     let head = rest.get(..64).unwrap_or(rest);
@@ -141,8 +150,8 @@ fn private_key(text: &[u8], start: usize) -> DetectorMatch {
     })
 }
 
-fn bearer(text: &[u8], start: usize) -> DetectorMatch {
-    let length = run(text, start, |b| {
+fn match_bearer_token(text: &[u8], start: usize) -> DetectorMatch {
+    let length = byte_run_length(text, start, |b| {
         b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'~' | b'+' | b'/' | b'-' | b'=')
     });
     let digits = text.get(start..start + length)?.iter().any(u8::is_ascii_digit);
@@ -150,17 +159,17 @@ fn bearer(text: &[u8], start: usize) -> DetectorMatch {
 }
 
 /// Matches a password hash that starts with the `$` at `at`.
-pub(super) fn hash(text: &[u8], at: usize) -> DetectorMatch {
+pub(super) fn match_password_hash(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
     if !HASHES.iter().any(|start| rest.starts_with(start)) {
         return None;
     }
-    let length = run(text, at, is_hash);
+    let length = byte_run_length(text, at, is_hash_byte);
     (length >= HASH_BYTES_MIN).then_some((DataCategory::Password, at..at + length))
 }
 
 /// Matches the password in a URL whose `@` is at `at`.
-pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_url_password(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let first = floor.max(at.saturating_sub(URL_BYTES_MAX));
     let ahead = text.get(first..at)?;
     // Neither a space nor a slash stands between `://` and the `@`.
@@ -173,39 +182,39 @@ pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
 }
 
 /// Matches a password or key that is assigned by the `:` or `=` at `at`.
-pub(super) fn assigned(text: &[u8], at: usize) -> DetectorMatch {
+pub(super) fn match_assigned_secret(text: &[u8], at: usize) -> DetectorMatch {
     let mut name_end = at;
-    while before(text, name_end).is_some_and(|b| matches!(b, b' ' | b'"' | b'\'' | b'-'))
+    while byte_before(text, name_end).is_some_and(|b| matches!(b, b' ' | b'"' | b'\'' | b'-'))
         && at - name_end < 3
     {
         name_end -= 1;
     }
-    if !before(text, name_end).is_some_and(|b| b.is_ascii_alphabetic()) {
+    if !byte_before(text, name_end).is_some_and(|b| b.is_ascii_alphabetic()) {
         return None;
     }
     let named = NAMES.iter().any(|name| {
         name_end.checked_sub(name.len()).is_some_and(|start| {
             text.get(start..name_end).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-                && (name.len() > 4 || !is_word(before(text, start)))
+                && (name.len() > 4 || !is_word_byte(byte_before(text, start)))
         })
     });
     if !named {
         return None;
     }
-    let after = at + 1 + run(text, at + 1, |b| matches!(b, b'=' | b'>'));
-    let spaces = run(text, after, |b| matches!(b, b' ' | b'\t'));
+    let after = at + 1 + byte_run_length(text, at + 1, |b| matches!(b, b'=' | b'>'));
+    let spaces = byte_run_length(text, after, |b| matches!(b, b' ' | b'\t'));
     if spaces > 4 {
         return None;
     }
-    password(text, after + spaces).map(|range| (DataCategory::Key, range))
+    likely_password_range(text, after + spaces).map(|range| (DataCategory::Key, range))
 }
 
 /// Returns the range of the word at `start` if it resembles a password rather than an ordinary
 /// word.
-fn password(text: &[u8], start: usize) -> Option<std::ops::Range<usize>> {
-    let start = start + run(text, start, |b| matches!(b, b'"' | b'\'' | b'`'));
+fn likely_password_range(text: &[u8], start: usize) -> Option<std::ops::Range<usize>> {
+    let start = start + byte_run_length(text, start, |b| matches!(b, b'"' | b'\'' | b'`'));
     let stop = |b: u8| b.is_ascii_whitespace() || matches!(b, b'"' | b'\'' | b'`' | b',' | b';');
-    let length = run(text, start, |b| !stop(b)).min(PASSWORD_BYTES_MAX);
+    let length = byte_run_length(text, start, |b| !stop(b)).min(PASSWORD_BYTES_MAX);
     let word = text.get(start..start + length)?;
     let trimmed =
         word.iter().rev().take_while(|b| matches!(b, b'.' | b')' | b'!' | b'?' | b'}')).count();
@@ -218,7 +227,7 @@ fn password(text: &[u8], start: usize) -> Option<std::ops::Range<usize>> {
 }
 
 /// Returns true if a keyword for payment cards occurs shortly before `at`.
-pub(super) fn card_word_near(text: &[u8], at: usize) -> bool {
+pub(super) fn has_card_keyword_before(text: &[u8], at: usize) -> bool {
     /// The maximum distance between the keyword and the number, in bytes.
     const DISTANCE: usize = 48;
     const WORDS: [&str; 11] = [
@@ -234,5 +243,5 @@ pub(super) fn card_word_near(text: &[u8], at: usize) -> bool {
         "carte",
         "tarjeta",
     ];
-    near(text, at, DISTANCE, &WORDS)
+    has_keyword_before(text, at, DISTANCE, &WORDS)
 }

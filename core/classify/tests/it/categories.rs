@@ -6,7 +6,7 @@ use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
 use crate::common::{BASE62, column, rows};
 
 /// Returns the tag of the last column, or `-`.
-fn tag(columns: &[ColumnSample]) -> String {
+fn last_column_tag(columns: &[ColumnSample]) -> String {
     let last = classify_table(columns).pop().expect("a column");
     last.tag.map_or("-".to_owned(), |tag| tag.to_string())
 }
@@ -20,7 +20,7 @@ fn one_of(words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_column_is_judged_with_its_table() {
+fn column_category_depends_on_table_name_and_sibling_columns() {
     let amounts = || rows(|n| format!("1{}", n.digits(3)));
     let tokens = || rows(|n| n.token(&BASE62[..16], 32));
     let codes = || rows(|n| format!("3{}-{}-{}", n.digits(4), n.digits(7), n.digits(1)));
@@ -55,12 +55,12 @@ fn a_column_is_judged_with_its_table() {
         let beside = beside.clone().map(|(name, kind, values)| column(table, name, kind, values));
         let columns: Vec<_> =
             beside.into_iter().chain([column(table, name, kind, values)]).collect();
-        assert_eq!(tag(&columns), expected, "{table}.{name}");
+        assert_eq!(last_column_tag(&columns), expected, "{table}.{name}");
     }
 }
 
 #[test]
-fn values_that_cannot_be_screened_are_masked() {
+fn undecodable_columns_and_encoded_personal_data_are_tagged() {
     let base64 = |text: &String| base64::engine::general_purpose::STANDARD.encode(text);
     let each = |values: Vec<String>, encode: &dyn Fn(&String) -> String| {
         values.iter().map(encode).collect()
@@ -79,7 +79,11 @@ fn values_that_cannot_be_screened_are_masked() {
         ("text", one_of(&["delivered", "returned"]), "-"),
     ] {
         let first = values[0].clone();
-        assert_eq!(tag(&[column("events", "extra", kind, values)]), expected, "{first}");
+        assert_eq!(
+            last_column_tag(&[column("events", "extra", kind, values)]),
+            expected,
+            "{first}"
+        );
     }
 }
 

@@ -7,12 +7,12 @@ use writ_classify::{ColumnSample, classify_table};
 use crate::common::{BASE62, FAMILY, GIVEN, Numbers, column, rows};
 
 /// Returns the tag of the last column, or `-`.
-fn tag(columns: &[ColumnSample]) -> String {
+fn last_column_tag(columns: &[ColumnSample]) -> String {
     let last = classify_table(columns).pop().expect("a column");
     last.tag.map_or("-".to_owned(), |tag| tag.to_string())
 }
 
-fn name(n: &mut Numbers) -> String {
+fn random_name(n: &mut Numbers) -> String {
     format!("{} {}", n.pick(&GIVEN), n.pick(&FAMILY))
 }
 
@@ -36,13 +36,17 @@ fn personal_data_is_found_inside_documents() {
         ("text", "---\nid: 7\nstate: shipped\n", "-"),
         ("jsonb", r#"{"provider": "email"}"#, "-"),
     ] {
-        let values = rows(|n| form.replace("NAME", &name(n)));
-        assert_eq!(tag(&[column("history", "object", kind, values)]), expected, "{form}");
+        let values = rows(|n| form.replace("NAME", &random_name(n)));
+        assert_eq!(
+            last_column_tag(&[column("history", "object", kind, values)]),
+            expected,
+            "{form}"
+        );
     }
 }
 
 #[test]
-fn compressed_documents_are_read() {
+fn personal_data_is_found_in_compressed_documents() {
     let signed = |key: &str| {
         let values = rows(|n| {
             let json =
@@ -50,17 +54,17 @@ fn compressed_documents_are_read() {
             let packed = miniz_oxide::deflate::compress_to_vec_zlib(json.as_bytes(), 6);
             format!(".{}:{}", URL_SAFE_NO_PAD.encode(packed), n.token(BASE62, 6))
         });
-        tag(&[column("carts", "data", "text", values)])
+        last_column_tag(&[column("carts", "data", "text", values)])
     };
     assert_eq!(signed("street"), "pii.free_text");
     assert_eq!(signed("coupon"), "-", "control");
 }
 
 #[test]
-fn a_table_of_keys_and_values_is_judged_by_its_keys() {
+fn key_value_table_values_are_tagged_if_a_key_names_personal_data() {
     let values = |keys: &[&str]| {
         let values = column("meta", "meta_value", "text", one_of(&["true", "0", "x"]));
-        tag(&[column("meta", "meta_key", "text", one_of(keys)), values])
+        last_column_tag(&[column("meta", "meta_key", "text", one_of(keys)), values])
     };
     assert_eq!(values(&["theme", "locale", "last_name"]), "pii.free_text");
     assert_eq!(values(&["theme", "locale"]), "-", "control");
@@ -91,7 +95,11 @@ fn credentials_and_records_of_employees_are_found() {
         ("staff", "exit_reason", "text", one_of(&["misconduct", "retired"]), "pii.employment"),
         ("films", "rating", "int4", numbers(0), "-"),
     ] {
-        assert_eq!(tag(&[column(table, name, kind, values)]), expected, "{table}.{name}");
+        assert_eq!(
+            last_column_tag(&[column(table, name, kind, values)]),
+            expected,
+            "{table}.{name}"
+        );
     }
 }
 
@@ -100,7 +108,7 @@ fn job_titles_and_companies_stay_readable_beside_personal_data() {
     let beside_email = |name| {
         let emails = rows(|n| format!("user{}@example.org", n.digits(4)));
         let values = rows(|n| format!("Head of {}", n.token(&BASE62[36..], 6)));
-        tag(&[
+        last_column_tag(&[
             column("contacts", "email", "text", emails),
             column("contacts", name, "text", values),
         ])
@@ -110,11 +118,11 @@ fn job_titles_and_companies_stay_readable_beside_personal_data() {
 }
 
 #[test]
-fn a_search_vector_is_readable_only_if_harmless_columns_explain_it() {
+fn a_search_vector_is_untagged_only_if_its_words_come_from_harmless_columns() {
     let vector = |lexemes: &str| {
         let many = |text: &str| vec![text.to_owned(); 120];
         let text = column("films", "summary", "text", many("The academy of flying sharks"));
-        tag(&[text, column("films", "words", "tsvector", many(lexemes))])
+        last_column_tag(&[text, column("films", "words", "tsvector", many(lexemes))])
     };
     assert_eq!(vector("'academi':2 'fli':4 'shark':5"), "-");
     assert_eq!(vector("'academi':2 'shark':5 'kowalski':6"), "unclassified");

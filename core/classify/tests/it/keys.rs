@@ -1,6 +1,6 @@
 //! Tests that findings propagate across foreign keys.
 
-use writ_classify::follow_keys;
+use writ_classify::propagate_tags;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
@@ -42,16 +42,16 @@ fn key(from: (u32, i16), to: (u32, i16), kind: RelationConstraintKind) -> Relati
     }
 }
 
-fn tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
+fn propagated_tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
     let tables = [
         table(1, "people", &["id", "code"]),
         table(2, "visits", &["who", "at"]),
         table(3, "bills", &["visitor"]),
     ];
-    tags_of(&tables, keys, tagged)
+    propagated_tags_for(&tables, keys, tagged)
 }
 
-fn tags_of(
+fn propagated_tags_for(
     tables: &[Relation],
     keys: Vec<RelationConstraint>,
     tagged: &[(&str, &str)],
@@ -76,7 +76,7 @@ fn tags_of(
             }
         })
         .collect();
-    follow_keys(&mut findings, &catalog);
+    propagate_tags(&mut findings, &catalog);
     let shown = |f: &ColumnClassification| {
         let tag = f.tag.as_ref()?;
         Some(format!("{}.{} {tag}: {}", f.column.relation, f.column.column, f.reason))
@@ -85,7 +85,7 @@ fn tags_of(
 }
 
 #[test]
-fn what_is_found_at_one_end_holds_at_all() {
+fn tags_propagate_along_foreign_keys_transitively_in_both_directions() {
     let keys = || {
         vec![
             key((3, 1), (2, 1), RelationConstraintKind::Foreign),
@@ -93,7 +93,7 @@ fn what_is_found_at_one_end_holds_at_all() {
         ]
     };
     assert_eq!(
-        tags(keys(), &[("people.code", "pii.national_id")]),
+        propagated_tags(keys(), &[("people.code", "pii.national_id")]),
         [
             "people.code pii.national_id: found",
             "visits.who pii.national_id: it references public.people.code",
@@ -101,7 +101,7 @@ fn what_is_found_at_one_end_holds_at_all() {
         ]
     );
     assert_eq!(
-        tags(keys(), &[("bills.visitor", "pii.email")]),
+        propagated_tags(keys(), &[("bills.visitor", "pii.email")]),
         [
             "people.code pii.email: it is referenced by public.visits.who",
             "visits.who pii.email: it is referenced by public.bills.visitor",
@@ -111,20 +111,22 @@ fn what_is_found_at_one_end_holds_at_all() {
 }
 
 #[test]
-fn nothing_else_is_carried() {
+fn tag_propagation_skips_tagged_columns_unclassified_tags_and_non_foreign_keys() {
     // What was found is not replaced, doubt is not spread, and other constraints say nothing about other columns.
     let both = [("people.code", "pii.name"), ("visits.who", "pii.email")];
     let foreign = || vec![key((2, 1), (1, 2), RelationConstraintKind::Foreign)];
-    assert_eq!(tags(foreign(), &both).len(), 2);
-    assert_eq!(tags(foreign(), &[("people.code", "unclassified")]).len(), 1);
+    assert_eq!(propagated_tags(foreign(), &both).len(), 2);
+    assert_eq!(propagated_tags(foreign(), &[("people.code", "unclassified")]).len(), 1);
     let doubted = [("people.code", "unclassified"), ("visits.who", "pii.email")];
-    assert!(tags(foreign(), &doubted)[0].starts_with("people.code unclassified: found"));
+    assert!(propagated_tags(foreign(), &doubted)[0].starts_with("people.code unclassified: found"));
     assert_eq!(
-        tags(vec![key((2, 1), (1, 2), RelationConstraintKind::Unique)], &both[..1]).len(),
+        propagated_tags(vec![key((2, 1), (1, 2), RelationConstraintKind::Unique)], &both[..1])
+            .len(),
         1
     );
     assert_eq!(
-        tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1]).len(),
+        propagated_tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1])
+            .len(),
         1
     );
 }
@@ -145,12 +147,12 @@ fn amounts_and_ratings_of_a_table_that_only_references_employees_are_personal() 
     let keys = [((2, 1), (1, 1)), ((3, 1), (1, 1)), ((4, 1), (1, 1)), ((4, 2), (3, 1))];
     let keys = || keys.map(|(from, to)| key(from, to, RelationConstraintKind::Foreign)).to_vec();
     assert_eq!(
-        tags_of(&tables, keys(), &[("workforce_members.salary", "pii.salary")]),
+        propagated_tags_for(&tables, keys(), &[("workforce_members.salary", "pii.salary")]),
         [
             "workforce_members.salary pii.salary: found",
             "adjustments.new_amount pii.salary: compensation in a table about employees",
             "adjustments.rating pii.employment: an assessment in a table about employees",
         ]
     );
-    assert!(tags_of(&tables, keys(), &[]).is_empty(), "control: nobody has a salary");
+    assert!(propagated_tags_for(&tables, keys(), &[]).is_empty(), "control: nobody has a salary");
 }

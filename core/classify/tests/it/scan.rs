@@ -4,7 +4,7 @@ use writ_classify::Scanner;
 
 use crate::common::*;
 
-fn finds(text: &str) -> Vec<String> {
+fn scan_matches(text: &str) -> Vec<String> {
     Scanner::new()
         .find(text.as_bytes())
         .map(|found| format!("{}: {}", found.kind.as_str(), &text[found.range]))
@@ -12,7 +12,7 @@ fn finds(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn kinds_and_places() {
+fn scanner_reports_the_category_and_range_of_each_sensitive_value() {
     for (text, expected) in [
         ("write to dana.k@example.org.", "pii.email: dana.k@example.org"),
         ("<o'neil+shop@mail.example.co.uk>", "pii.email: o'neil+shop@mail.example.co.uk"),
@@ -63,21 +63,21 @@ fn kinds_and_places() {
             "secret.password: $6$saltsalt$abcdefghijklmnopqrstuvwxyz:1",
         ),
     ] {
-        assert_eq!(finds(text), [expected], "{text}");
+        assert_eq!(scan_matches(text), [expected], "{text}");
     }
 }
 
 #[test]
 fn a_private_key_is_found_whole() {
     let key = "-----BEGIN RSA PRIVATE KEY-----\nMIIEow\n-----END RSA PRIVATE KEY-----";
-    assert_eq!(finds(&format!("see\n{key}\nthere")), [format!("secret.key: {key}")]);
+    assert_eq!(scan_matches(&format!("see\n{key}\nthere")), [format!("secret.key: {key}")]);
     let cut = &key[..40];
-    assert_eq!(finds(cut), [format!("secret.key: {cut}")], "without its end");
-    assert_eq!(finds("-----BEGIN PUBLIC KEY-----\nMIIEow"), [""; 0], "control");
+    assert_eq!(scan_matches(cut), [format!("secret.key: {cut}")], "without its end");
+    assert_eq!(scan_matches("-----BEGIN PUBLIC KEY-----\nMIIEow"), [""; 0], "control");
 }
 
 #[test]
-fn the_harmless_is_left_alone() {
+fn scanner_finds_nothing_in_harmless_text() {
     for text in [
         "order ORD-2024-000123 shipped with 1Z999AA10123456784",
         "customer 4532015112830366123 did not answer",
@@ -99,12 +99,12 @@ fn the_harmless_is_left_alone() {
         "",
         "@ @a a@ a@b +1 $ : = - (",
     ] {
-        assert_eq!(finds(text), [""; 0], "{text}");
+        assert_eq!(scan_matches(text), [""; 0], "{text}");
     }
 }
 
 #[test]
-fn values_of_a_list_are_found_whatever_stands_between() {
+fn scanner_finds_every_list_item_with_any_separator() {
     for value in [
         "762-41-3416",
         "926-97-2740",
@@ -123,15 +123,15 @@ fn values_of_a_list_are_found_whatever_stands_between() {
     ] {
         for between in [",", ", ", ";", "|", "/", "\t", "\n", " and ", "','", "\",\""] {
             let list = [value; 3].join(between);
-            assert_eq!(finds(&list).len(), 3, "{list}: {:?}", finds(&list));
+            assert_eq!(scan_matches(&list).len(), 3, "{list}: {:?}", scan_matches(&list));
         }
     }
 }
 
 #[test]
-fn many_finds_come_in_order_and_do_not_overlap() {
+fn multiple_matches_are_ordered_and_do_not_overlap() {
     let text = "a@example.org, 4111 1111 1111 1111 and b@example.org at 203.0.113.77";
-    let kinds: Vec<String> = finds(text);
+    let kinds: Vec<String> = scan_matches(text);
     assert_eq!(
         kinds,
         [
@@ -146,7 +146,7 @@ fn many_finds_come_in_order_and_do_not_overlap() {
 /// For any input bytes, matches are ordered, in bounds and not empty. A value also gives the same
 /// match when it is embedded in other text.
 #[test]
-fn any_bytes_are_safe() {
+fn matches_in_arbitrary_bytes_are_ordered_non_empty_and_in_bounds() {
     let scanner = Scanner::new();
     let mut numbers = Numbers::new(7);
     let pieces = [

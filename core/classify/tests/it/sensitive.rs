@@ -4,17 +4,17 @@
 use crate::common::*;
 
 /// Returns the tag of a column with these values and a neutral name.
-fn neutral(values: Vec<String>) -> Option<String> {
+fn tag_by_values(values: Vec<String>) -> Option<String> {
     tag_of(&text("c1", values))
 }
 
-fn found(values: Vec<String>, expected: &str) {
-    assert_eq!(neutral(values).as_deref(), Some(expected));
+fn assert_tagged(values: Vec<String>, expected: &str) {
+    assert_eq!(tag_by_values(values).as_deref(), Some(expected));
 }
 
 #[test]
-fn emails() {
-    found(
+fn email_columns_are_tagged() {
+    assert_tagged(
         rows(|n| {
             let (given, number) =
                 (n.pick(&["dana", "m.garcia", "j_doe", "ann+shop", "o'neil"]), n.below(999));
@@ -26,7 +26,7 @@ fn emails() {
         "pii.email",
     );
     // Not all of them need be one.
-    found(
+    assert_tagged(
         rows(|n| {
             if n.below(10) < 6 {
                 format!("a{}@example.org", n.below(99))
@@ -39,22 +39,28 @@ fn emails() {
 }
 
 #[test]
-fn phones_of_many_countries() {
-    found(rows(|n| format!("+49 {} {}", 150 + n.below(29), n.digits(7))), "pii.phone");
-    found(rows(|n| format!("+1{}", n.digits(10))), "pii.phone");
-    found(rows(|n| format!("({}) 555-{}", 201 + n.below(700), n.digits(4))), "pii.phone");
-    found(rows(|n| format!("{}-{}-{}", 201 + n.below(700), n.digits(3), n.digits(4))), "pii.phone");
-    found(
+fn phone_numbers_of_many_countries_are_tagged() {
+    assert_tagged(rows(|n| format!("+49 {} {}", 150 + n.below(29), n.digits(7))), "pii.phone");
+    assert_tagged(rows(|n| format!("+1{}", n.digits(10))), "pii.phone");
+    assert_tagged(rows(|n| format!("({}) 555-{}", 201 + n.below(700), n.digits(4))), "pii.phone");
+    assert_tagged(
+        rows(|n| format!("{}-{}-{}", 201 + n.below(700), n.digits(3), n.digits(4))),
+        "pii.phone",
+    );
+    assert_tagged(
         rows(|n| format!("001-{}-{}-{}x{}", n.digits(3), n.digits(3), n.digits(4), n.digits(3))),
         "pii.phone",
     );
-    found(rows(|n| format!("020 7946 {}", n.digits(4))), "pii.phone");
-    found(rows(|n| format!("{}.{}.{}", 201 + n.below(700), n.digits(3), n.digits(4))), "pii.phone");
+    assert_tagged(rows(|n| format!("020 7946 {}", n.digits(4))), "pii.phone");
+    assert_tagged(
+        rows(|n| format!("{}.{}.{}", 201 + n.below(700), n.digits(3), n.digits(4))),
+        "pii.phone",
+    );
 }
 
 #[test]
-fn phones_as_people_write_them() {
-    found(
+fn phone_numbers_in_mixed_formats_are_tagged() {
+    assert_tagged(
         rows(|n| match n.below(3) {
             0 => format!("{}{}", 2 + n.below(8), n.digits(9)),
             1 => format!("+1-{}-{}-{}", n.digits(3), n.digits(3), n.digits(4)),
@@ -62,12 +68,15 @@ fn phones_as_people_write_them() {
         }),
         "pii.phone",
     );
-    found(rows(|n| format!("+33 (0)4 {} {}", n.digits(2), n.digits(2)) + " 20 11"), "pii.phone");
+    assert_tagged(
+        rows(|n| format!("+33 (0)4 {} {}", n.digits(2), n.digits(2)) + " 20 11"),
+        "pii.phone",
+    );
 }
 
 #[test]
-fn passwords_in_clear() {
-    found(
+fn plaintext_passwords_are_tagged() {
+    assert_tagged(
         rows(|n| {
             format!("{}{}!{}", n.pick(&["Sunny", "Winter"]), n.digits(3), n.token("abcdXYZ", 3))
         }),
@@ -76,21 +85,21 @@ fn passwords_in_clear() {
 }
 
 #[test]
-fn names_in_other_scripts() {
-    found(
+fn chinese_and_japanese_names_are_tagged() {
+    assert_tagged(
         rows(|n| {
             format!("{} {}", n.pick(&["三浦", "佐藤", "高橋"]), n.pick(&["加奈", "翔太", "さくら"]))
         }),
         "pii.name",
     );
-    found(
+    assert_tagged(
         rows(|n| format!("{}{}", n.pick(&["王", "李", "张", "陈"]), n.pick(&["伟", "芳", "秀英"]))),
         "pii.name",
     );
 }
 
 #[test]
-fn identity_numbers_that_only_a_checksum_tells() {
+fn digit_only_national_ids_are_tagged_by_checksum() {
     // Dutch: the weighted sum divides by eleven.
     let bsn = |n: &mut Numbers| loop {
         let digits = format!("1{}", n.digits(8));
@@ -103,9 +112,9 @@ fn identity_numbers_that_only_a_checksum_tells() {
             break digits;
         }
     };
-    found(rows(bsn), "pii.national_id");
+    assert_tagged(rows(bsn), "pii.national_id");
     // French: 97 minus the rest is the key.
-    found(
+    assert_tagged(
         rows(|n| {
             let body: u64 = format!("1{}", n.digits(12)).parse().expect("digits");
             format!("{body}{:02}", 97 - body % 97)
@@ -115,16 +124,16 @@ fn identity_numbers_that_only_a_checksum_tells() {
 }
 
 #[test]
-fn names_of_people() {
-    found(rows(|n| format!("{} {}", n.pick(&GIVEN), n.pick(&FAMILY))), "pii.name");
-    found(rows(|n| format!("{}, {}", n.pick(&FAMILY), n.pick(&GIVEN))), "pii.name");
-    found(rows(|n| n.pick(&GIVEN).to_owned()), "pii.name");
-    found(rows(|n| n.pick(&FAMILY).to_owned()), "pii.name");
+fn person_names_are_tagged() {
+    assert_tagged(rows(|n| format!("{} {}", n.pick(&GIVEN), n.pick(&FAMILY))), "pii.name");
+    assert_tagged(rows(|n| format!("{}, {}", n.pick(&FAMILY), n.pick(&GIVEN))), "pii.name");
+    assert_tagged(rows(|n| n.pick(&GIVEN).to_owned()), "pii.name");
+    assert_tagged(rows(|n| n.pick(&FAMILY).to_owned()), "pii.name");
 }
 
 #[test]
-fn addresses() {
-    found(
+fn postal_addresses_are_tagged() {
+    assert_tagged(
         rows(|n| {
             format!(
                 "{} {} {}",
@@ -135,7 +144,7 @@ fn addresses() {
         }),
         "pii.address",
     );
-    found(
+    assert_tagged(
         rows(|n| {
             format!(
                 "{} {}, {} Berlin",
@@ -146,11 +155,11 @@ fn addresses() {
         }),
         "pii.address",
     );
-    found(
+    assert_tagged(
         rows(|n| format!("{} rue {}", n.below(99) + 1, n.pick(&["de Rivoli", "Victor Hugo"]))),
         "pii.address",
     );
-    found(
+    assert_tagged(
         rows(|n| {
             format!(
                 "{} Stephen Shoals Suite {}\nEast Mary, {} {}",
@@ -165,13 +174,13 @@ fn addresses() {
 }
 
 #[test]
-fn national_identity_numbers() {
-    found(
+fn formatted_national_ids_are_tagged() {
+    assert_tagged(
         rows(|n| format!("{}-{:02}-{:04}", 100 + n.below(500), 1 + n.below(99), 1 + n.below(9999))),
         "pii.national_id",
     );
-    found(rows(|n| format!("AB{}C", n.digits(6))), "pii.national_id");
-    found(
+    assert_tagged(rows(|n| format!("AB{}C", n.digits(6))), "pii.national_id");
+    assert_tagged(
         rows(|n| {
             let number = n.below(99_999_999) as usize;
             let letter = "TRWAGMYFPDXBNJZSQVHLCKE".chars().nth(number % 23).expect("a letter");
@@ -182,39 +191,39 @@ fn national_identity_numbers() {
 }
 
 #[test]
-fn cards_judged_as_a_column() {
+fn card_columns_are_tagged_when_nearly_all_values_pass_luhn() {
     let plain = rows(|n| with_luhn(&format!("4{}", n.digits(14))));
-    found(plain.clone(), "payment.card");
+    assert_tagged(plain.clone(), "payment.card");
     assert_eq!(tag_of(&column("t", "c1", "int8", plain.clone())).as_deref(), Some("payment.card"));
-    found(
+    assert_tagged(
         rows(|n| {
             let digits = with_luhn(&format!("5{}{}", 1 + n.below(5), n.digits(13)));
             format!("{} {} {} {}", &digits[..4], &digits[4..8], &digits[8..12], &digits[12..])
         }),
         "payment.card",
     );
-    found(rows(|n| with_luhn(&format!("37{}", n.digits(12)))), "payment.card");
+    assert_tagged(rows(|n| with_luhn(&format!("37{}", n.digits(12)))), "payment.card");
     // One in twenty mistyped: still a card column.
     let mut some_wrong = plain.clone();
     for i in [3, 33, 53] {
         let last = if some_wrong[i].ends_with('1') { "2" } else { "1" };
         some_wrong[i].replace_range(15.., last);
     }
-    found(some_wrong, "payment.card");
+    assert_tagged(some_wrong, "payment.card");
     // Four in ten wrong: no card column, unless its name says so.
     let mut wrong = plain;
     for v in wrong.iter_mut().take(24) {
         let last = if v.ends_with('1') { "2" } else { "1" };
         v.replace_range(15.., last);
     }
-    assert_eq!(neutral(wrong.clone()), None);
+    assert_eq!(tag_by_values(wrong.clone()), None);
     assert_eq!(tag_of(&text("card_number", wrong)).as_deref(), Some("payment.card"));
 }
 
 #[test]
-fn ibans_and_bank_accounts() {
-    found(rows(iban), "payment.iban");
-    found(
+fn ibans_and_bank_accounts_are_tagged() {
+    assert_tagged(rows(iban), "payment.iban");
+    assert_tagged(
         rows(|n| {
             let plain = iban(n);
             plain
@@ -233,14 +242,14 @@ fn ibans_and_bank_accounts() {
 }
 
 #[test]
-fn internet_addresses() {
-    found(
+fn ip_addresses_are_tagged_but_cidr_ranges_are_not() {
+    assert_tagged(
         rows(|n| {
             format!("{}.{}.{}.{}", n.below(223) + 1, n.below(256), n.below(256), n.below(256))
         }),
         "pii.ip",
     );
-    found(rows(|n| format!("2001:db8::{:x}", n.below(65_000) + 1)), "pii.ip");
+    assert_tagged(rows(|n| format!("2001:db8::{:x}", n.below(65_000) + 1)), "pii.ip");
     assert_eq!(
         tag_of(&column("t", "c1", "inet", strings(&["10.0.0.1"]))).as_deref(),
         Some("pii.ip")
@@ -249,16 +258,16 @@ fn internet_addresses() {
 }
 
 #[test]
-fn hardware_addresses_and_positions() {
+fn mac_addresses_and_coordinates_are_tagged() {
     let mac = |n: &mut Numbers| (0..6).map(|_| n.token("0123456789abcdef", 2)).collect::<Vec<_>>();
-    found(rows(|n| mac(n).join(":")), "pii.mac");
-    found(rows(|n| mac(n).join("-").to_uppercase()), "pii.mac");
+    assert_tagged(rows(|n| mac(n).join(":")), "pii.mac");
+    assert_tagged(rows(|n| mac(n).join("-").to_uppercase()), "pii.mac");
     let typed = column("t", "c1", "macaddr", strings(&["00:00:5e:00:53:01"]));
     assert_eq!(tag_of(&typed).as_deref(), Some("pii.mac"));
     let place = |n: &mut Numbers| {
         format!("{}.{}, {}.{}", n.below(90), n.digits(5), n.below(180), n.digits(5))
     };
-    found(rows(place), "pii.location");
+    assert_tagged(rows(place), "pii.location");
     let latitude = rows(|n| format!("{}.{}", n.below(90), n.digits(6)));
     let named = |name: &str| tag_of(&column("t", name, "float8", latitude.clone()));
     assert_eq!(named("latitude").as_deref(), Some("pii.location"));
@@ -266,38 +275,41 @@ fn hardware_addresses_and_positions() {
 }
 
 #[test]
-fn secrets() {
-    found(rows(|n| format!("sk_live_{}", n.token(BASE62, 24))), "secret.key");
-    found(rows(|n| format!("ghp_{}", n.token(BASE62, 36))), "secret.key");
-    found(
+fn keys_tokens_and_password_hashes_are_tagged_as_secrets() {
+    assert_tagged(rows(|n| format!("sk_live_{}", n.token(BASE62, 24))), "secret.key");
+    assert_tagged(rows(|n| format!("ghp_{}", n.token(BASE62, 36))), "secret.key");
+    assert_tagged(
         rows(|n| {
             format!("eyJhbGciOiJIUzI1NiJ9.eyJ{}.{}", n.token(BASE62, 30), n.token(BASE62, 43))
         }),
         "secret.key",
     );
-    found(rows(|n| n.token(BASE62, 40)), "secret.key");
-    found(strings(&["-----BEGIN RSA PRIVATE KEY-----\nMIIEow"]), "secret.key");
-    found(rows(|n| format!("$2b$12${}", n.token(BASE62, 53))), "secret.password");
-    found(
+    assert_tagged(rows(|n| n.token(BASE62, 40)), "secret.key");
+    assert_tagged(strings(&["-----BEGIN RSA PRIVATE KEY-----\nMIIEow"]), "secret.key");
+    assert_tagged(rows(|n| format!("$2b$12${}", n.token(BASE62, 53))), "secret.password");
+    assert_tagged(
         rows(|n| format!("$argon2id$v=19$m=65536,t=3,p=4${}", n.token(BASE62, 43))),
         "secret.password",
     );
-    found(rows(|n| format!("pbkdf2_sha256$600000${}", n.token(BASE62, 40))), "secret.password");
+    assert_tagged(
+        rows(|n| format!("pbkdf2_sha256$600000${}", n.token(BASE62, 40))),
+        "secret.password",
+    );
 }
 
 #[test]
-fn health() {
-    found(
+fn diagnoses_and_blood_groups_are_tagged_as_health_data() {
+    assert_tagged(
         rows(|n| format!("{}{:02}.{}", n.pick(&["E", "I", "J", "F"]), n.below(99), n.below(9))),
         "health.diagnosis",
     );
-    found(rows(|n| n.pick(&["A+", "O-", "B+", "AB-", "O+"]).to_owned()), "health.record");
+    assert_tagged(rows(|n| n.pick(&["A+", "O-", "B+", "AB-", "O+"]).to_owned()), "health.record");
     let words = rows(|n| n.pick(&["Hypertension", "Asthma", "Type 2 diabetes"]).to_owned());
     assert_eq!(tag_of(&text("diagnosis", words)).as_deref(), Some("health.diagnosis"));
 }
 
 #[test]
-fn free_text_with_one_find_in_sixty_rows() {
+fn one_sensitive_value_in_sixty_rows_tags_a_free_text_column() {
     let with = |find: &str| {
         let mut values = rows(|n| {
             format!(
@@ -331,7 +343,7 @@ fn free_text_with_one_find_in_sixty_rows() {
 }
 
 #[test]
-fn documents_and_arrays() {
+fn json_and_array_columns_are_tagged_by_their_contents() {
     let json = |text: &str| tag_of(&column("t", "c1", "jsonb", strings(&[text])));
     assert_eq!(json(r#"{"contact": "dana@example.org"}"#).as_deref(), Some("pii.free_text"));
     assert_eq!(json(r#"{"first_name": "Dana"}"#).as_deref(), Some("pii.free_text"));
@@ -342,7 +354,7 @@ fn documents_and_arrays() {
 }
 
 #[test]
-fn names_alone_where_there_are_no_rows() {
+fn empty_columns_are_tagged_by_name() {
     for (name, kind, expected) in [
         ("email", "text", "pii.email"),
         ("phone_number", "varchar", "pii.phone"),

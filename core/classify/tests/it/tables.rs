@@ -12,7 +12,7 @@ fn tags(samples: &[ColumnSample]) -> Vec<String> {
 }
 
 #[test]
-fn doubt_closes_beside_personal_data() {
+fn uncertain_columns_become_unclassified_in_a_table_with_personal_data() {
     let table = |first: &str| {
         vec![
             column("t", "id", "int8", rows(|n| n.digits(5))),
@@ -51,7 +51,7 @@ fn doubt_closes_beside_personal_data() {
 }
 
 #[test]
-fn a_table_of_people_and_one_of_goods() {
+fn name_column_is_tagged_in_customers_but_not_in_products() {
     let name = |table: &str, values: &[&str]| {
         tags(&[
             column(table, "name", "text", strings(values)),
@@ -65,7 +65,7 @@ fn a_table_of_people_and_one_of_goods() {
 }
 
 #[test]
-fn few_values_say_little_of_those_to_come() {
+fn small_samples_neither_override_name_hints_nor_give_high_confidence() {
     let finding = |name: &str, count: u64| {
         let value = |n: u64| format!("test-{n}");
         let sample = column("accounts", name, "text", (0..count).map(value).collect());
@@ -88,7 +88,7 @@ fn few_values_say_little_of_those_to_come() {
 #[test]
 fn names_of_people_are_found_in_prose() {
     let found = |text: &'static str| {
-        let names = writ_classify::names_of_people(text).into_iter();
+        let names = writ_classify::find_person_names(text).into_iter();
         names.map(|range| &text[range]).collect::<Vec<_>>()
     };
     assert_eq!(found("order 7 of Ann Smith, for Maria"), ["Ann Smith"]);
@@ -100,7 +100,7 @@ fn names_of_people_are_found_in_prose() {
 }
 
 #[test]
-fn birthdays_without_a_name() {
+fn birth_dates_are_detected_by_distribution_only_in_personal_tables() {
     let born =
         rows(|n| format!("{}-{:02}-{:02}", 1942 + n.below(65), 1 + n.below(12), 1 + n.below(28)));
     let shipped =
@@ -120,7 +120,7 @@ fn birthdays_without_a_name() {
 }
 
 #[test]
-fn the_shop_of_the_tour() {
+fn demo_shop_columns_get_the_expected_tags() {
     let customers = [
         column("customers", "id", "int4", rows(|n| n.digits(4))),
         column(
@@ -221,7 +221,7 @@ fn the_shop_of_the_tour() {
 }
 
 #[test]
-fn types_that_users_made_speak_for_their_columns() {
+fn user_defined_types_are_classified_by_type_name_and_values() {
     let typed = |type_name: &str| {
         let mut sample = column("t", "c1", type_name, Vec::new());
         sample.type_category = 'S';
@@ -247,7 +247,7 @@ fn types_that_users_made_speak_for_their_columns() {
 }
 
 #[test]
-fn amounts_in_a_table_of_pay() {
+fn amounts_in_a_payroll_table_are_tagged_as_salary() {
     let amount = |table: &str| column(table, "brutto", "numeric", rows(|n| n.digits(4)));
     assert_eq!(tags(&[amount("gehaelter")]), ["brutto pii.salary"]);
     assert_eq!(tags(&[amount("orders")]), ["brutto -"], "control");

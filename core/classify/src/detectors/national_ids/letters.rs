@@ -2,7 +2,7 @@
 
 use super::IdentityScheme;
 use crate::detectors::checksums;
-use crate::detectors::digits::{DigitSequence, dated, weighted};
+use crate::detectors::digits::{DigitSequence, is_valid_month_day, weighted_sum};
 use crate::detectors::pattern::pattern;
 
 pattern!(NINO, r"^[A-CEGHJ-PR-TW-Z][A-CEGHJ-NPR-TW-Z] ?\d{2} ?\d{2} ?\d{2} ?[A-D]$");
@@ -23,35 +23,35 @@ pattern!(AHV, r"^756\.\d{4}\.\d{4}\.\d{2}$");
 pattern!(STEUER_RVNR, r"^\d{2}(0[1-9]|[12]\d|3[01]|[4-9]\d)(0[1-9]|1[0-2])\d{2}[A-Z]\d{3}$");
 
 pub(super) const SCHEMES: [IdentityScheme; 15] = [
-    IdentityScheme::text("British NINO", |v| NINO.matches(v)),
-    IdentityScheme::text("Italian codice fiscale", codice_fiscale),
-    IdentityScheme::text("Finnish henkilötunnus", hetu),
-    IdentityScheme::text("Danish CPR", danish_dashed),
-    IdentityScheme::text("Korean registration number", korean),
-    IdentityScheme::text("Irish PPS number", pps),
-    IdentityScheme::text("Singaporean NRIC", nric),
-    IdentityScheme::text("Taiwanese identity number", taiwanese),
-    IdentityScheme::text("Mexican CURP", |v| CURP.matches(v)),
-    IdentityScheme::text("Chilean RUT", rut),
-    IdentityScheme::text("Swiss AHV number", ahv),
-    IdentityScheme::text("German pension number", |v| STEUER_RVNR.matches(v)),
-    IdentityScheme::text("French NIR", checksums::nir),
-    IdentityScheme::text("Spanish DNI or NIE", checksums::dni),
-    IdentityScheme::text("Chinese identity number", checksums::resident_identity),
+    IdentityScheme::for_text("British NINO", |v| NINO.matches(v)),
+    IdentityScheme::for_text("Italian codice fiscale", is_codice_fiscale),
+    IdentityScheme::for_text("Finnish henkilötunnus", is_finnish_hetu),
+    IdentityScheme::for_text("Danish CPR", is_dashed_danish_cpr),
+    IdentityScheme::for_text("Korean registration number", is_korean_id),
+    IdentityScheme::for_text("Irish PPS number", is_irish_pps),
+    IdentityScheme::for_text("Singaporean NRIC", is_singapore_nric),
+    IdentityScheme::for_text("Taiwanese identity number", is_taiwanese_id),
+    IdentityScheme::for_text("Mexican CURP", |v| CURP.matches(v)),
+    IdentityScheme::for_text("Chilean RUT", is_chilean_rut),
+    IdentityScheme::for_text("Swiss AHV number", is_swiss_ahv),
+    IdentityScheme::for_text("German pension number", |v| STEUER_RVNR.matches(v)),
+    IdentityScheme::for_text("French NIR", checksums::is_french_nir),
+    IdentityScheme::for_text("Spanish DNI or NIE", checksums::is_spanish_dni),
+    IdentityScheme::for_text("Chinese identity number", checksums::is_chinese_resident_id),
 ];
 
 /// Returns the base-36 value of a digit or letter.
-fn value(character: char) -> u32 {
+fn base36_value(character: char) -> u32 {
     character.to_digit(36).unwrap_or(0)
 }
 
 /// Returns the digits in `text`, ignoring other characters.
-fn digits(text: &str) -> Option<DigitSequence> {
+fn extract_digits(text: &str) -> Option<DigitSequence> {
     let only: String = text.chars().filter(char::is_ascii_digit).collect();
-    DigitSequence::of(&only)
+    DigitSequence::parse(&only)
 }
 
-fn codice_fiscale(text: &str) -> bool {
+fn is_codice_fiscale(text: &str) -> bool {
     /// The checksum value of a character at an odd position, indexed from `0` or `A`.
     const ODD: [u32; 26] = [
         1, 0, 5, 7, 9, 13, 15, 17, 19, 21, 2, 4, 18, 20, 11, 3, 6, 8, 12, 14, 16, 10, 22, 25, 24,
@@ -66,74 +66,80 @@ fn codice_fiscale(text: &str) -> bool {
         .take(15)
         .enumerate()
         .map(|(place, c)| {
-            let from_start =
-                if c.is_ascii_digit() { value(c) } else { value(c).saturating_sub(10) };
+            let from_start = if c.is_ascii_digit() {
+                base36_value(c)
+            } else {
+                base36_value(c).saturating_sub(10)
+            };
             match place % 2 {
                 0 => ODD.get(from_start as usize).copied().unwrap_or(0),
                 _ => from_start,
             }
         })
         .sum();
-    text.chars().last().map(value) == Some(10 + sum % 26)
+    text.chars().last().map(base36_value) == Some(10 + sum % 26)
 }
 
-fn hetu(text: &str) -> bool {
+fn is_finnish_hetu(text: &str) -> bool {
     const CHECKS: &str = "0123456789ABCDEFHJKLMNPRSTUVWXY";
-    let Some(digits) = text.get(..10).and_then(digits) else { return false };
-    let expected = CHECKS.chars().nth((digits.number(0, 9) % 31) as usize);
+    let Some(digits) = text.get(..10).and_then(extract_digits) else { return false };
+    let expected = CHECKS.chars().nth((digits.number_at(0, 9) % 31) as usize);
     HETU.matches(text)
-        && dated(digits.number(2, 2), digits.number(0, 2))
+        && is_valid_month_day(digits.number_at(2, 2), digits.number_at(0, 2))
         && text.chars().last() == expected
 }
 
 /// Checks only the date and the dash, because new numbers have no check digit.
-fn danish_dashed(text: &str) -> bool {
-    DASHED_10.matches(text) && digits(text).is_some_and(|d| dated(d.number(2, 2), d.number(0, 2)))
+fn is_dashed_danish_cpr(text: &str) -> bool {
+    DASHED_10.matches(text)
+        && extract_digits(text)
+            .is_some_and(|d| is_valid_month_day(d.number_at(2, 2), d.number_at(0, 2)))
 }
 
 /// Checks only the date, the dash and the sex digit, because new numbers have no check digit.
-fn korean(text: &str) -> bool {
+fn is_korean_id(text: &str) -> bool {
     DASHED_13.matches(text)
-        && digits(text).is_some_and(|d| d.number(2, 2) <= 12 && d.number(4, 2) <= 31)
+        && extract_digits(text).is_some_and(|d| d.number_at(2, 2) <= 12 && d.number_at(4, 2) <= 31)
 }
 
-fn pps(text: &str) -> bool {
-    let Some(number) = text.get(..7).and_then(DigitSequence::of) else { return false };
+fn is_irish_pps(text: &str) -> bool {
+    let Some(number) = text.get(..7).and_then(DigitSequence::parse) else { return false };
     let mut tail = text.chars().skip(7);
-    let (check, second) = (tail.next().map(value), tail.next());
+    let (check, second) = (tail.next().map(base36_value), tail.next());
     let second = match second {
         None | Some('W') => 0,
-        Some(letter) => value(letter).saturating_sub(9),
+        Some(letter) => base36_value(letter).saturating_sub(9),
     };
-    let sum = weighted(number.as_slice(), &[8, 7, 6, 5, 4, 3, 2]) + second * 9;
+    let sum = weighted_sum(number.as_slice(), &[8, 7, 6, 5, 4, 3, 2]) + second * 9;
     // W stands for 0, A for 1.
-    let expected = if sum.is_multiple_of(23) { value('W') } else { 9 + sum % 23 };
+    let expected = if sum.is_multiple_of(23) { base36_value('W') } else { 9 + sum % 23 };
     PPS.matches(text) && check == Some(expected)
 }
 
-fn nric(text: &str) -> bool {
-    let Some(number) = text.get(1..8).and_then(DigitSequence::of) else { return false };
+fn is_singapore_nric(text: &str) -> bool {
+    let Some(number) = text.get(1..8).and_then(DigitSequence::parse) else { return false };
     if !NRIC.matches(text) {
         return false;
     }
     let offset = if text.starts_with(['T', 'G']) { 4 } else { 0 };
     let letters = if text.starts_with(['S', 'T']) { "JZIHGFEDCBA" } else { "XWUTRQPNMLK" };
-    let sum = weighted(number.as_slice(), &[2, 7, 6, 5, 4, 3, 2]) + offset;
+    let sum = weighted_sum(number.as_slice(), &[2, 7, 6, 5, 4, 3, 2]) + offset;
     text.chars().last() == letters.chars().nth((sum % 11) as usize)
 }
 
-fn taiwanese(text: &str) -> bool {
+fn is_taiwanese_id(text: &str) -> bool {
     /// The letters, ordered by their numeric values, which start at 10.
     const LETTERS: &str = "ABCDEFGHJKLMNPQRSTUVXYWZIO";
-    let Some(number) = text.get(1..).and_then(DigitSequence::of) else { return false };
+    let Some(number) = text.get(1..).and_then(DigitSequence::parse) else { return false };
     let Some(letter) = text.chars().next().and_then(|c| LETTERS.find(c)) else { return false };
     let Ok(letter) = u32::try_from(letter + 10) else { return false };
-    let sum =
-        letter / 10 + letter % 10 * 9 + weighted(number.as_slice(), &[8, 7, 6, 5, 4, 3, 2, 1, 1]);
+    let sum = letter / 10
+        + letter % 10 * 9
+        + weighted_sum(number.as_slice(), &[8, 7, 6, 5, 4, 3, 2, 1, 1]);
     TAIWANESE.matches(text) && sum.is_multiple_of(10)
 }
 
-fn rut(text: &str) -> bool {
+fn is_chilean_rut(text: &str) -> bool {
     let Some((body, check)) = text.rsplit_once('-') else { return false };
     let sum: u32 = body
         .chars()
@@ -152,9 +158,9 @@ fn rut(text: &str) -> bool {
 
 /// Checks thirteen digits with an EAN-13 check digit. The dots distinguish the number from a
 /// product code.
-fn ahv(text: &str) -> bool {
-    let sum = digits(text).map(|d| {
-        weighted(d.as_slice(), &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1]).is_multiple_of(10)
+fn is_swiss_ahv(text: &str) -> bool {
+    let sum = extract_digits(text).map(|d| {
+        weighted_sum(d.as_slice(), &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1]).is_multiple_of(10)
     });
     AHV.matches(text) && sum == Some(true)
 }
@@ -177,7 +183,7 @@ mod tests {
             &super::AHV,
             &super::STEUER_RVNR,
         ] {
-            assert_eq!(pattern.broken(), None);
+            assert_eq!(pattern.source_if_invalid(), None);
         }
     }
 }

@@ -25,31 +25,39 @@ pub(crate) enum IdentityNumberCheck {
 pub(crate) struct IdentityScheme {
     /// The country and the local name of the number.
     pub(crate) name: &'static str,
-    test: IdentityNumberCheck,
+    check: IdentityNumberCheck,
 }
 
 impl IdentityScheme {
-    const fn digits(name: &'static str, count: usize, test: fn(&DigitSequence) -> bool) -> Self {
-        Self { name, test: IdentityNumberCheck::Digits(count, test) }
+    const fn for_digits(
+        name: &'static str,
+        count: usize,
+        test: fn(&DigitSequence) -> bool,
+    ) -> Self {
+        Self { name, check: IdentityNumberCheck::Digits(count, test) }
     }
 
-    const fn grouped(name: &'static str, count: usize, test: fn(&DigitSequence) -> bool) -> Self {
-        Self { name, test: IdentityNumberCheck::Grouped(count, test) }
+    const fn for_grouped_digits(
+        name: &'static str,
+        count: usize,
+        test: fn(&DigitSequence) -> bool,
+    ) -> Self {
+        Self { name, check: IdentityNumberCheck::Grouped(count, test) }
     }
 
-    const fn text(name: &'static str, test: fn(&str) -> bool) -> Self {
-        Self { name, test: IdentityNumberCheck::Text(test) }
+    const fn for_text(name: &'static str, test: fn(&str) -> bool) -> Self {
+        Self { name, check: IdentityNumberCheck::Text(test) }
     }
 
     /// Returns true if `text` is valid in this scheme. `named` is true if the column name suggests
     /// identity numbers.
-    pub(crate) fn fits(&self, text: &str, named: bool) -> bool {
-        match self.test {
-            IdentityNumberCheck::Digits(count, test) => DigitSequence::of(text)
+    pub(crate) fn matches_text(&self, text: &str, named: bool) -> bool {
+        match self.check {
+            IdentityNumberCheck::Digits(count, test) => DigitSequence::parse(text)
                 .is_some_and(|digits| digits.as_slice().len() == count && test(&digits)),
             IdentityNumberCheck::Grouped(count, test) => {
                 (named || !text.bytes().all(|b| b.is_ascii_digit()))
-                    && DigitSequence::of(text)
+                    && DigitSequence::parse(text)
                         .is_some_and(|digits| digits.as_slice().len() == count && test(&digits))
             }
             IdentityNumberCheck::Text(test) => test(text),
@@ -58,8 +66,8 @@ impl IdentityScheme {
 
     /// Returns true if `text`, a value of a numeric column, is valid once its leading zeros are
     /// restored.
-    pub(crate) fn fits_number(&self, text: &str, named: bool) -> bool {
-        let (count, test) = match self.test {
+    pub(crate) fn matches_numeric(&self, text: &str, named: bool) -> bool {
+        let (count, test) = match self.check {
             IdentityNumberCheck::Digits(count, test) => (count, test),
             IdentityNumberCheck::Grouped(count, test) if named => (count, test),
             _ => return false,
@@ -68,33 +76,36 @@ impl IdentityScheme {
         // At most two leading zeros are plausible.
         plain
             && (count.saturating_sub(2)..=count).contains(&text.len())
-            && DigitSequence::of(text).is_some_and(|digits| test(&digits.padded(count)))
+            && DigitSequence::parse(text).is_some_and(|digits| test(&digits.zero_pad(count)))
     }
 }
 
 /// Returns all schemes.
-pub(crate) fn schemes() -> impl Iterator<Item = &'static IdentityScheme> {
+pub(crate) fn all_schemes() -> impl Iterator<Item = &'static IdentityScheme> {
     letters::SCHEMES.iter().chain(&europe::SCHEMES).chain(&world::SCHEMES)
 }
 
 /// Returns true if `text`, taken from free text, is an identity number with distinctive letters or
 /// separators. Digits alone are too ambiguous.
-pub(crate) fn in_text(text: &str) -> bool {
+pub(crate) fn is_distinctive_id(text: &str) -> bool {
     // The shortest has nine characters, seven of them digits but for the Italian one.
     if text.len() < 9 {
         return false;
     }
-    let lettered = || letters::SCHEMES.iter().any(|scheme| scheme.fits(text, false));
+    let lettered = || letters::SCHEMES.iter().any(|scheme| scheme.matches_text(text, false));
     let marked = !text.bytes().all(|b| b.is_ascii_digit());
-    marked && (lettered() || europe::in_text(text) || world::in_text(text))
+    marked && (lettered() || europe::is_formatted_id(text) || world::is_formatted_cpf(text))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn fit(text: &str) -> Vec<&'static str> {
-        schemes().filter(|scheme| scheme.fits(text, false)).map(|scheme| scheme.name).collect()
+    fn matching_schemes(text: &str) -> Vec<&'static str> {
+        all_schemes()
+            .filter(|scheme| scheme.matches_text(text, false))
+            .map(|scheme| scheme.name)
+            .collect()
     }
 
     #[test]
@@ -135,20 +146,24 @@ mod tests {
             ("8001015009087", "8001015009088", "South African identity number"),
             ("12.345.678-5", "12.345.678-6", "Chilean RUT"),
         ] {
-            assert!(fit(text).contains(&name), "{text}: {:?}, not {name}", fit(text));
-            assert!(!fit(wrong).contains(&name), "{wrong} is no {name}");
+            assert!(
+                matching_schemes(text).contains(&name),
+                "{text}: {:?}, not {name}",
+                matching_schemes(text)
+            );
+            assert!(!matching_schemes(wrong).contains(&name), "{wrong} is no {name}");
         }
     }
 
     #[test]
     fn few_random_numbers_pass_a_check() {
-        for scheme in schemes() {
+        for scheme in all_schemes() {
             for count in 9..=13_u32 {
                 let base = 10_u64.pow(count - 1);
                 // Spread over all numbers of this length by a step that shares nothing with the weights.
                 let passing = (0..2_000_u64)
                     .map(|n| base + n * 1_000_003 % (9 * base))
-                    .filter(|number| scheme.fits(&number.to_string(), false))
+                    .filter(|number| scheme.matches_text(&number.to_string(), false))
                     .count();
                 assert!(passing < 400, "{} {count}: {passing}", scheme.name);
             }
