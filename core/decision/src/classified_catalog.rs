@@ -6,7 +6,7 @@ use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 
 use crate::recent_renames::RecentRenames;
-use crate::sensitivity::{KnownColumns, of_work};
+use crate::sensitivity::{KnownColumns, server_activity_columns};
 
 /// The committed state of a database, which all sessions share.
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +18,7 @@ pub struct ClassifiedCatalog<'a> {
     /// The columns that hold, or may hold, sensitive data.
     pub sensitive: &'a SensitiveColumns,
     /// Recently renamed or dropped relations and columns.
-    pub former: &'a RecentRenames,
+    pub renames: &'a RecentRenames,
 }
 
 /// The sensitive columns of a database, as a list for policy evaluation and as a map for lookups.
@@ -43,7 +43,7 @@ impl SensitiveColumns {
     /// Adds the columns of `catalog` that outsiders write. They are not masked for that reason.
     #[must_use]
     pub fn with_untrusted(self, catalog: &Catalog, known: &KnownColumns) -> Self {
-        Self { untrusted: crate::untrusted::columns(catalog, known), ..self }
+        Self { untrusted: crate::untrusted::untrusted_columns(catalog, known), ..self }
     }
 
     /// Returns true if outsiders write the column.
@@ -78,7 +78,7 @@ impl SensitiveColumns {
 
     /// Returns the sensitive columns that a statement reads or writes.
     #[must_use]
-    pub fn used(&self, facts: &StatementFacts) -> Vec<ColumnSensitivity> {
+    pub fn used_by_statement(&self, facts: &StatementFacts) -> Vec<ColumnSensitivity> {
         let mut used = Vec::new();
         for relation in facts.reads.iter().chain(&facts.writes) {
             for column in &relation.columns {
@@ -99,7 +99,7 @@ impl SensitiveColumns {
 ///
 /// If any data is masked, server activity statistics are masked too, unless policy explicitly
 /// permits them. They would otherwise be a side channel (E3).
-pub fn masks(
+pub fn masks_for_principal(
     policies: &Policies,
     subject: &PolicySubject<'_>,
     context: &RequestContext,
@@ -107,7 +107,9 @@ pub fn masks(
     catalog: &Catalog,
 ) -> Result<ColumnMasks, Denial> {
     let mut masks = policies.masks(subject, context, sensitive)?;
-    if masks.hides_data() && !policies.masks(subject, context, &of_work())?.is_empty() {
+    if masks.hides_data()
+        && !policies.masks(subject, context, &server_activity_columns())?.is_empty()
+    {
         writ_sql::hide_work(catalog, &mut masks);
     }
     Ok(masks)

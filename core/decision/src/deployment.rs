@@ -14,7 +14,7 @@ const EXPIRES: DurationMs = DurationMs::from_seconds(5 * 60);
 const NAMED_MAX: usize = 5;
 
 /// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
-pub(crate) fn guarded(
+pub(crate) fn apply_guard(
     request: &DecisionRequest<'_>,
     terms: &DeploymentTerms,
     (text, facts): (&str, &StatementFacts),

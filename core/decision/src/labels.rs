@@ -19,12 +19,12 @@ pub fn is_label_only(facts: &StatementFacts) -> bool {
 
 impl DecisionRequest<'_> {
     /// Returns the SQL to send, with the label prefixed to each `application_name` that it sets.
-    pub(crate) fn labelled(
+    pub(crate) fn add_label_to_sql(
         &self,
         analysis: &Analysis,
         rewritten: Option<String>,
     ) -> Result<Option<String>, Denial> {
-        let Some(label) = self.asker.session.label.filter(|_| analysis.sets_application_name())
+        let Some(label) = self.policy.session.label.filter(|_| analysis.sets_application_name())
         else {
             return Ok(rewritten);
         };

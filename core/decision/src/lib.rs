@@ -22,9 +22,9 @@ mod undefined_objects;
 mod untrusted;
 mod unverified_calls;
 
-pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
+pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
 pub use labels::is_label_only;
 pub use recent_renames::{REMEMBERED, RecentRenames};
-pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, unknown};
+pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
 pub use untrusted::tags_read;
 pub use writ_policy::session::{PolicyContext, SessionRules, connect, refusal, role_of};

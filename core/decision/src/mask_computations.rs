@@ -11,7 +11,7 @@ const RULE: &str = "masked-computation";
 
 /// Returns the first column that the statement may not compute on. A column that is merely not classified
 /// yet is usually harmless and is soon unmasked, so it only gets a notice.
-pub(crate) fn refused<'c>(
+pub(crate) fn first_forbidden_column<'c>(
     computed: &'c [MaskComputation],
     masks: &ColumnMasks,
 ) -> Option<&'c ColumnRef> {
@@ -22,13 +22,13 @@ pub(crate) fn refused<'c>(
 }
 
 /// Returns the outcome for a statement that computes on `column`.
-pub(crate) fn refusal(
+pub(crate) fn computation_denial(
     request: &DecisionRequest<'_>,
     mut facts: StatementFacts,
     column: &ColumnRef,
 ) -> DecisionOutcome {
     // A refusal by policy says more, because unmasked access would not lift it.
-    let (decision, code) = request.judge(&facts, request.ask(&facts));
+    let (decision, code) = request.apply_session_rules(&facts, request.evaluate_policy(&facts));
     // Decisions are cached by their facts, which must differ from those of a statement that only selects the column.
     facts
         .opaque
@@ -44,7 +44,7 @@ pub(crate) fn refusal(
     };
     DecisionOutcome::new(
         facts,
-        crate::refusal(RULE, denial, request.asker.subject.epoch),
+        crate::refusal(RULE, denial, request.policy.subject.epoch),
         sqlstate::REFUSED,
     )
 }

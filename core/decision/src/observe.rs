@@ -16,7 +16,7 @@ pub const OBSERVED_REFUSAL: &str = "observe.refusal";
 /// Returns the name of the function, as `(schema, name)`, if `reason` is a call of one that was defined in
 /// the database. A built-in function that is not known to be harmless can reach the server's files.
 #[must_use]
-pub fn user_function(reason: &OpaqueReason) -> Option<(&str, &str)> {
+pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
     let OpaqueReason::UntrustedFunction(function) = reason else { return None };
     let (schema, name) = function.split_once('.')?;
     (schema != "pg_catalog" && !name.contains('.') && !function.contains(char::is_whitespace))
@@ -24,12 +24,12 @@ pub fn user_function(reason: &OpaqueReason) -> Option<(&str, &str)> {
 }
 
 /// Returns the decision to enforce.
-pub(crate) fn relax(
+pub(crate) fn apply_observe_mode(
     request: &DecisionRequest<'_>,
     facts: &StatementFacts,
     decision: Decision,
 ) -> Decision {
-    if !request.asker.subject.actor.principal.is_observed()
+    if !request.policy.subject.actor.principal.is_observed()
         || (!facts.opaque.is_empty() && request.masks.hides_data())
         || !facts.defined.code.is_empty()
     {
@@ -38,24 +38,25 @@ pub(crate) fn relax(
     // No mask applies inside a function, not even one on a system catalog.
     let only_calls = request.masks.is_empty()
         && !facts.opaque.is_empty()
-        && facts.opaque.iter().all(|it| user_function(it).is_some());
+        && facts.opaque.iter().all(|it| user_function_name(it).is_some());
     match decision.verdict {
-        Verdict::Hold(_) => allowed(decision, OBSERVED_HOLD),
+        Verdict::Hold(_) => allow_with_marker(decision, OBSERVED_HOLD),
         Verdict::Deny(_)
             if only_calls && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE) =>
         {
             // Evaluation stopped at the function, before any rule about the statement's tables.
-            let rest = request.ask(&StatementFacts { opaque: [].into(), ..facts.clone() });
+            let rest =
+                request.evaluate_policy(&StatementFacts { opaque: [].into(), ..facts.clone() });
             match rest.verdict {
                 Verdict::Deny(_) => rest,
-                _ => allowed(Decision { strict: true, ..rest }, OBSERVED_REFUSAL),
+                _ => allow_with_marker(Decision { strict: true, ..rest }, OBSERVED_REFUSAL),
             }
         }
         _ => decision,
     }
 }
 
-fn allowed(mut decision: Decision, marker: &str) -> Decision {
+fn allow_with_marker(mut decision: Decision, marker: &str) -> Decision {
     decision.rules.extend(marker.parse().ok());
     Decision { verdict: Verdict::Allow, ..decision }
 }

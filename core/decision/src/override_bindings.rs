@@ -10,7 +10,7 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnRef};
 
-use crate::sensitivity::{name_of, place_of};
+use crate::sensitivity::{resolve_column_name, resolve_source_column};
 
 /// The column that each overridden name referred to when this edge first saw the override.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl OverrideBindings {
     /// A recreated table counts as the same table. A column that was dropped and added again counts
     /// as a new column. A "harmless" override does not apply to it until an override has first
     /// given it a tag.
-    pub fn follow(
+    pub fn follow_renames(
         &mut self,
         known: &[ColumnClassification],
         now: &Catalog,
@@ -45,10 +45,10 @@ impl OverrideBindings {
                 all.push(entry.clone());
                 continue;
             }
-            let here = place_of(now, &entry.column);
+            let here = resolve_source_column(now, &entry.column);
             let before = self.0.get(&entry.column).copied();
             let gone_over = before.filter(|before| here.is_some_and(|here| here != *before));
-            let called = gone_over.and_then(|before| name_of(now, before));
+            let called = gone_over.and_then(|before| resolve_column_name(now, before));
             let is_gone = |before: SourceColumn| {
                 here.is_some_and(|here| here.relation == before.relation) && called.is_none()
             };
@@ -102,7 +102,7 @@ mod tests {
         Catalog::new(150_000, vec![people], vec![])
     }
 
-    fn said(column: &str, tag: Option<&str>) -> ColumnClassification {
+    fn column_override(column: &str, tag: Option<&str>) -> ColumnClassification {
         ColumnClassification {
             column: ColumnRef {
                 schema: "public".into(),
@@ -121,30 +121,34 @@ mod tests {
     }
 
     #[test]
-    fn a_word_stays_with_the_column_that_was_meant() {
+    fn an_override_follows_its_column_across_renames() {
         let mut meant = OverrideBindings::default();
-        let known = [said("note", None), said("ssn", Some("pii.national_id"))];
+        let known =
+            [column_override("note", None), column_override("ssn", Some("pii.national_id"))];
         let before = catalog(20_000, &[(1, "note"), (2, "ssn")]);
-        assert_eq!(names(&meant.follow(&known, &before)), [("note", false), ("ssn", true)]);
+        assert_eq!(names(&meant.follow_renames(&known, &before)), [("note", false), ("ssn", true)]);
 
         let swapped = catalog(20_000, &[(1, "old_note"), (2, "note")]);
-        let found = meant.follow(&known, &swapped);
+        let found = meant.follow_renames(&known, &swapped);
         // Nothing is called `ssn` any more, and the name keeps its tag.
         assert_eq!(names(&found), [("old_note", false), ("ssn", true)]);
 
-        assert_eq!(names(&meant.follow(&known, &before)), [("note", false), ("ssn", true)]);
+        assert_eq!(names(&meant.follow_renames(&known, &before)), [("note", false), ("ssn", true)]);
         // Dropped, and added again under the same name.
         let again = catalog(20_000, &[(3, "note"), (2, "ssn")]);
-        assert_eq!(names(&meant.follow(&known, &again)), [("ssn", true)]);
-        let held = [said("note", Some("pii.email")), said("ssn", Some("pii.national_id"))];
-        assert_eq!(names(&meant.follow(&held, &again)), [("note", true), ("ssn", true)]);
-        assert_eq!(names(&meant.follow(&known, &again)), [("note", false), ("ssn", true)]);
+        assert_eq!(names(&meant.follow_renames(&known, &again)), [("ssn", true)]);
+        let held = [
+            column_override("note", Some("pii.email")),
+            column_override("ssn", Some("pii.national_id")),
+        ];
+        assert_eq!(names(&meant.follow_renames(&held, &again)), [("note", true), ("ssn", true)]);
+        assert_eq!(names(&meant.follow_renames(&known, &again)), [("note", false), ("ssn", true)]);
         // Made anew, by a load or a restored dump.
         let anew = catalog(30_000, &[(1, "ssn"), (2, "note")]);
-        assert_eq!(names(&meant.follow(&known, &anew)), [("note", false), ("ssn", true)]);
+        assert_eq!(names(&meant.follow_renames(&known, &anew)), [("note", false), ("ssn", true)]);
         let swapped = catalog(30_000, &[(1, "note"), (2, "ssn")]);
         assert_eq!(
-            names(&meant.follow(&known, &swapped)),
+            names(&meant.follow_renames(&known, &swapped)),
             [("ssn", false), ("ssn", true), ("note", true)]
         );
     }

@@ -19,7 +19,7 @@ struct FormerRelation {
     relation: Relation,
     sensitive: Vec<ColumnSensitivity>,
     /// The time at which the change was detected.
-    until: Timestamp,
+    detected_at: Timestamp,
 }
 
 /// The previous names of recently renamed, altered or dropped relations.
@@ -30,10 +30,14 @@ impl RecentRenames {
     /// Returns the relations that were dropped or renamed, or lost a column name, between `before`
     /// and `now`. Earlier entries are kept until they expire.
     #[must_use]
-    pub fn after(before: ClassifiedCatalog<'_>, now: &Catalog, at: Timestamp) -> Self {
-        let is_recent = |former: &&FormerRelation| at.since(former.until) <= REMEMBERED;
+    pub fn from_catalog_change(
+        before: ClassifiedCatalog<'_>,
+        now: &Catalog,
+        at: Timestamp,
+    ) -> Self {
+        let is_recent = |former: &&FormerRelation| at.since(former.detected_at) <= REMEMBERED;
         let mut all: Vec<FormerRelation> =
-            before.former.0.iter().filter(is_recent).cloned().collect();
+            before.renames.0.iter().filter(is_recent).cloned().collect();
         let gone = |relation: &&Relation| {
             !relation.is_system()
                 && now.relation(&relation.schema, &relation.name).is_none_or(|other| {
@@ -42,8 +46,8 @@ impl RecentRenames {
         };
         all.extend(before.catalog.relations().iter().filter(gone).map(|relation| FormerRelation {
             relation: relation.clone(),
-            sensitive: tags_of(before.sensitive.list(), relation),
-            until: at,
+            sensitive: sensitive_columns_in(before.sensitive.list(), relation),
+            detected_at: at,
         }));
         Self(all)
     }
@@ -57,7 +61,10 @@ fn has_columns_of(now: &Relation, before: &Relation) -> bool {
         })
 }
 
-fn tags_of(sensitive: &[ColumnSensitivity], relation: &Relation) -> Vec<ColumnSensitivity> {
+fn sensitive_columns_in(
+    sensitive: &[ColumnSensitivity],
+    relation: &Relation,
+) -> Vec<ColumnSensitivity> {
     let own = |found: &&ColumnSensitivity| {
         found.column.schema == relation.schema && found.column.relation == relation.name
     };
@@ -67,7 +74,7 @@ fn tags_of(sensitive: &[ColumnSensitivity], relation: &Relation) -> Vec<ColumnSe
 impl ClassifiedCatalog<'_> {
     /// Returns true if a session could still read `column` without the mask for `tag`. That happens
     /// if its name refers, or recently referred, to another relation or column.
-    pub(crate) fn is_read_as_another(
+    pub(crate) fn is_exposed_by_name_reuse(
         &self,
         oid: u32,
         column: (&ColumnRef, i16),
@@ -87,13 +94,14 @@ impl ClassifiedCatalog<'_> {
             !same && !hides
         };
         let here = self.catalog.relation(&name.schema, &name.relation);
-        let here = here.filter(|holder| shows(holder, &tags_of(self.sensitive.list(), holder)));
+        let here = here
+            .filter(|holder| shows(holder, &sensitive_columns_in(self.sensitive.list(), holder)));
         let is_called_so = |former: &&FormerRelation| {
             former.relation.schema == name.schema
                 && former.relation.name == name.relation
-                && now.since(former.until) <= REMEMBERED
+                && now.since(former.detected_at) <= REMEMBERED
         };
-        let mut former = self.former.0.iter().filter(is_called_so);
+        let mut former = self.renames.0.iter().filter(is_called_so);
         here.is_some() || former.any(|former| shows(&former.relation, &former.sensitive))
     }
 }

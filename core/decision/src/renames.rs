@@ -6,18 +6,18 @@ use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
 use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
-use crate::classified_catalog::masks;
+use crate::classified_catalog::masks_for_principal;
 use crate::recent_renames::REMEMBERED;
 use crate::request::DecisionRequest;
 
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
-    pub(crate) fn shows_by_moving(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
+    pub(crate) fn unmasking_rename_reason(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
         let mut moves = facts.defined.moves.iter();
-        moves.find_map(|moved| self.shown_by(moved)).map(OpaqueReason::Rewrite)
+        moves.find_map(|moved| self.rename_exposure_reason(moved)).map(OpaqueReason::Rewrite)
     }
 
-    fn shown_by(&self, moved: &RenamedRelation) -> Option<String> {
+    fn rename_exposure_reason(&self, moved: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(moved.oid)?;
         let (schema, name) = (relation.schema.as_str(), relation.name.as_str());
         let masked = self.masks.relation(schema, name).filter(|masked| !masked.is_empty())?;
@@ -28,34 +28,35 @@ impl DecisionRequest<'_> {
         };
         let mut then = Vec::new();
         for found in self.sensitive.list().iter().filter(is_masked) {
-            let column = named(moved, &found.column.column);
-            if let Some(why) = self.said_otherwise(&found.column, &column) {
+            let column = renamed_column_ref(moved, &found.column.column);
+            if let Some(why) = self.override_change_reason(&found.column, &column) {
                 return Some(why);
             }
-            if let Some(why) = self.read_as_another(relation, found, &column) {
+            if let Some(why) = self.name_reuse_reason(relation, found, &column) {
                 return Some(why);
             }
             then.push(ColumnSensitivity { column, tag: found.tag.clone() });
         }
         // Masks are evaluated independently of any statement.
-        let PolicyContext { policies, subject, context, .. } = self.asker;
+        let PolicyContext { policies, subject, context, .. } = self.policy;
         let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
-        let then = match masks(policies, &subject, &context, &then, self.catalog) {
+        let then = match masks_for_principal(policies, &subject, &context, &then, self.catalog) {
             Ok(then) => then,
             Err(denial) => return Some(denial.reason),
         };
         let then = then.relation(&moved.schema, &moved.name);
         let hidden = |column: &str| then.is_some_and(|then| then.contains_key(column));
-        let shown = masked.keys().find(|column| !hidden(&named(moved, column).column))?;
+        let shown =
+            masked.keys().find(|column| !hidden(&renamed_column_ref(moved, column).column))?;
         Some(format!(
             "policy would unmask {schema}.{name}.{shown} under the name {}",
-            named(moved, shown)
+            renamed_column_ref(moved, shown)
         ))
     }
 
     /// Returns the reason to reject a rename if it would change which classification override
     /// applies. Overrides are keyed by name.
-    fn said_otherwise(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
+    fn override_change_reason(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
         if before == after {
             return None;
         }
@@ -65,22 +66,22 @@ impl DecisionRequest<'_> {
                 "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
             ));
         }
-        (known.is_said(before) && !known.is_said(after)).then(|| {
+        (known.has_override_tag(before) && !known.has_override_tag(after)).then(|| {
             format!(
                 "{before} is classified by an override: ask a DBA to classify {after} first (writ databases classify … --ahead)"
             )
         })
     }
 
-    fn read_as_another(
+    fn name_reuse_reason(
         &self,
         relation: &Relation,
         found: &ColumnSensitivity,
         after: &ColumnRef,
     ) -> Option<String> {
         let number = relation.column(&found.column.column)?.number;
-        let (column, now) = ((after, number), self.asker.context.now);
-        let at_risk = self.shared.is_read_as_another(relation.oid, column, &found.tag, now);
+        let (column, now) = ((after, number), self.policy.context.now);
+        let at_risk = self.shared.is_exposed_by_name_reuse(relation.oid, column, &found.tag, now);
         at_risk.then(|| {
             format!(
                 "{after} recently referred to another object, and other sessions may still resolve it that way: choose another name for {}, or free the name {} s before reusing it",
@@ -92,7 +93,7 @@ impl DecisionRequest<'_> {
 }
 
 /// Returns the name of a column after the rename.
-fn named(moved: &RenamedRelation, column: &str) -> ColumnRef {
+fn renamed_column_ref(moved: &RenamedRelation, column: &str) -> ColumnRef {
     ColumnRef {
         schema: moved.schema.clone(),
         relation: moved.name.clone(),

@@ -89,7 +89,7 @@ pub enum DecisionChange {
 impl DecisionChange {
     /// Returns true if the change widens access.
     #[must_use]
-    pub fn widens(self) -> bool {
+    pub fn widens_access(self) -> bool {
         self < Self::Refused
     }
 
@@ -179,13 +179,13 @@ impl UnrecordedInputs {
 
     /// Returns the contexts that differ from `known` only in inputs that are not recorded.
     #[must_use]
-    pub fn contexts(
+    pub fn possible_contexts(
         &self,
         known: RequestContext,
         who: PrincipalKind,
         facts: &StatementFacts,
     ) -> Vec<RequestContext> {
-        fn vary<T>(
+        fn add_context_variants<T>(
             all: &mut Vec<RequestContext>,
             values: &[T],
             set: impl Fn(&mut RequestContext, &T),
@@ -199,21 +199,24 @@ impl UnrecordedInputs {
                 all.push(context);
             }
         }
-        fn delegation(context: &mut RequestContext, change: impl FnOnce(&mut DelegatedContext)) {
+        fn update_delegation(
+            context: &mut RequestContext,
+            change: impl FnOnce(&mut DelegatedContext),
+        ) {
             context.delegated.as_mut().map(Arc::make_mut).map(change);
         }
         let (is_delegated, mut all) = (known.delegated.is_some(), vec![known]);
         if is_delegated {
             let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
-            vary(&mut all, &channels, |context, channel| {
-                delegation(context, |it| it.channel = *channel)
+            add_context_variants(&mut all, &channels, |context, channel| {
+                update_delegation(context, |it| it.channel = *channel)
             });
-            vary(&mut all, &self.tags_read, |context, tags| {
-                delegation(context, |it| it.has_read.clone_from(tags))
+            add_context_variants(&mut all, &self.tags_read, |context, tags| {
+                update_delegation(context, |it| it.has_read.clone_from(tags))
             });
         }
         if who != PrincipalKind::Service {
-            vary(&mut all, &self.logins, |context, login| {
+            add_context_variants(&mut all, &self.logins, |context, login| {
                 context.authentication = Some(Arc::new(AuthenticationFacts {
                     auth_time: context.now.seconds(),
                     ..login.clone()
@@ -221,12 +224,16 @@ impl UnrecordedInputs {
             });
         }
         if self.reads_usage {
-            vary(&mut all, &[Usage { rows: MANY, bytes: MANY, bits: 0 }], |context, usage| {
-                context.usage = *usage
-            });
+            add_context_variants(
+                &mut all,
+                &[Usage { rows: MANY, bytes: MANY, bits: 0 }],
+                |context, usage| context.usage = *usage,
+            );
         }
         if !facts.writes.is_empty() {
-            vary(&mut all, &[MANY], |context, rows| context.rows_undone = Some(*rows));
+            add_context_variants(&mut all, &[MANY], |context, rows| {
+                context.rows_undone = Some(*rows)
+            });
         }
         all
     }
@@ -249,7 +256,7 @@ impl RecordedDecision<'_> {
         let mut agreed = None;
         for ReplayInputs { actor_then, actor_now, context } in inputs {
             let then = self.decide(policies.recorded, actor_then, context);
-            if !self.is_explained_by(&then.decision) {
+            if !self.matches_decision(&then.decision) {
                 continue;
             }
             let is_same =
@@ -263,7 +270,7 @@ impl RecordedDecision<'_> {
             if self.depends_on_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
-            let changes = self.changes(policies, before, after);
+            let changes = self.diff_decisions(policies, before, after);
             if *agreed.get_or_insert_with(|| changes.clone()) != changes {
                 return Err(ReplayObstacle::UnrecordedInput);
             }
@@ -282,7 +289,7 @@ impl RecordedDecision<'_> {
             Ok(session) => session,
             Err(decision) => return refused(*decision),
         };
-        match session.masks_on(self.sensitive) {
+        match session.masks_for_columns(self.sensitive) {
             Ok(masks) => ReplayedDecision {
                 decision: session.decide_facts(self.facts, self.sensitive),
                 masks,
@@ -300,7 +307,7 @@ impl RecordedDecision<'_> {
     }
 
     /// Returns true if the record is what an edge writes when policy decides so.
-    fn is_explained_by(&self, decision: &Decision) -> bool {
+    fn matches_decision(&self, decision: &Decision) -> bool {
         let verdict = match self.decision {
             _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL) => {
                 return matches!(decision.verdict, Verdict::Deny(_));
@@ -327,7 +334,7 @@ impl RecordedDecision<'_> {
         })
     }
 
-    fn changes(
+    fn diff_decisions(
         &self,
         policies: ReplayPolicies<'_>,
         mut before: ReplayedDecision,
@@ -345,18 +352,24 @@ impl RecordedDecision<'_> {
             (_, Verdict::Deny(_)) => vec![C::Refused],
             (Verdict::Deny(_), Verdict::Hold(_)) => vec![C::Approvable],
             (Verdict::Allow, Verdict::Hold(_)) => vec![C::Held],
-            (Verdict::Allow, Verdict::Allow) => {
-                direction(&old.limits, &new.limits, is_within, [C::LooserLimits, C::TighterLimits])
-            }
-            (Verdict::Hold(old), Verdict::Hold(new)) => {
-                direction(old, new, is_as_strict, [C::EasierApproval, C::HarderApproval])
-            }
+            (Verdict::Allow, Verdict::Allow) => strictness_changes(
+                &old.limits,
+                &new.limits,
+                are_limits_within,
+                [C::LooserLimits, C::TighterLimits],
+            ),
+            (Verdict::Hold(old), Verdict::Hold(new)) => strictness_changes(
+                old,
+                new,
+                is_hold_as_strict,
+                [C::EasierApproval, C::HarderApproval],
+            ),
             (_, Verdict::Allow) => vec![C::Allowed],
         };
         let with_cause = |kind: C| match kind {
-            C::LooserLimits | C::TighterLimits => (kind, cause_of_limits(policies, old, new)),
-            _ if kind.widens() => (kind, cause(old, new)),
-            _ => (kind, cause(new, old)),
+            C::LooserLimits | C::TighterLimits => (kind, differing_limit_rules(policies, old, new)),
+            _ if kind.widens_access() => (kind, differing_rules(old, new)),
+            _ => (kind, differing_rules(new, old)),
         };
         let mut changes: DecisionChanges = kinds.into_iter().map(with_cause).collect();
         let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
@@ -386,7 +399,8 @@ impl RecordedDecision<'_> {
                     Some(masks.relation(&table.schema, &table.name)?.get(name)?.kind.clone())
                 };
                 let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
-                let mut found = direction(&kind(before), &kind(after), hides_all_of, kinds);
+                let mut found =
+                    strictness_changes(&kind(before), &kind(after), hides_all_of, kinds);
                 found.extend(
                     (after.may_match(&column)
                         && !before.may_match(&column)
@@ -401,7 +415,7 @@ impl RecordedDecision<'_> {
 }
 
 /// Returns `looser` if `new` is less strict than `old` in any respect, and otherwise `tighter` if it is stricter.
-fn direction<T>(
+fn strictness_changes<T>(
     old: &T,
     new: &T,
     is_as_strict: impl Fn(&T, &T) -> bool,
@@ -415,7 +429,7 @@ fn direction<T>(
 }
 
 /// Returns true if `one` allows nothing that `other` does not.
-fn is_within(one: &Limits, other: &Limits) -> bool {
+fn are_limits_within(one: &Limits, other: &Limits) -> bool {
     let is_lower = |own: Option<u64>, theirs: Option<u64>| {
         own.unwrap_or(u64::MAX) <= theirs.unwrap_or(u64::MAX)
     };
@@ -441,7 +455,7 @@ fn is_within(one: &Limits, other: &Limits) -> bool {
 }
 
 /// Returns true if an approval under `one` also satisfies `other`.
-fn is_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
+fn is_hold_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
     let mut both = one.clone();
     both.merge(other);
     (both.steps(), both.step_up, both.confirm) == (one.steps(), one.step_up, one.confirm)
@@ -449,7 +463,7 @@ fn is_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
 
 /// Returns the rules that explain a difference: those of the stricter decision that the other lacks, or else
 /// those that only the other has.
-fn cause(stricter: &Decision, other: &Decision) -> String {
+fn differing_rules(stricter: &Decision, other: &Decision) -> String {
     let only = |one: &Decision, two: &Decision| -> Vec<String> {
         one.rules.iter().filter(|it| !two.rules.contains(it)).map(ToString::to_string).collect()
     };
@@ -462,7 +476,7 @@ fn cause(stricter: &Decision, other: &Decision) -> String {
 }
 
 /// Returns the rules that put other limits on the statement than before.
-fn cause_of_limits(policies: ReplayPolicies<'_>, old: &Decision, new: &Decision) -> String {
+fn differing_limit_rules(policies: ReplayPolicies<'_>, old: &Decision, new: &Decision) -> String {
     let differs = |rule: &&RuleId| {
         let before = policies.current.limits_of(rule).filter(|_| old.rules.contains(rule));
         before != policies.proposed.limits_of(rule).filter(|_| new.rules.contains(rule))

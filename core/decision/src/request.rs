@@ -17,7 +17,7 @@ use crate::{deployment, labels, mask_computations, observe, undefined_objects, u
 #[derive(Debug, Clone, Copy)]
 pub struct DecisionRequest<'a> {
     /// The principal, policies and request context.
-    pub asker: PolicyContext<'a>,
+    pub policy: PolicyContext<'a>,
     /// The context in which the statement's names are resolved.
     pub names: &'a NameContext,
     /// The catalog that the statement sees: the shared one, or that of the session's open
@@ -25,7 +25,7 @@ pub struct DecisionRequest<'a> {
     pub catalog: &'a Catalog,
     /// The sensitive columns in `catalog`.
     pub sensitive: &'a SensitiveColumns,
-    /// The principal's masks. See [`crate::masks`].
+    /// The principal's masks. See [`crate::masks_for_principal`].
     pub masks: &'a ColumnMasks,
     /// The committed state of the database, which all sessions share.
     pub shared: ClassifiedCatalog<'a>,
@@ -47,11 +47,11 @@ pub struct DecisionOutcome {
     /// The SQL to send instead if the only changes make it independent of the session's settings (E9).
     pub qualified: Option<String>,
     /// Values written to masked columns that may be masks which the client read earlier.
-    pub written_back: Vec<MaskWriteBack>,
+    pub mask_write_backs: Vec<MaskWriteBack>,
     /// True if a constraint violation could reveal masked values.
-    pub asks_constraints: bool,
+    pub may_leak_via_constraint: bool,
     /// The number of values that the statement tests at once.
-    pub tries: u32,
+    pub guess_count: u32,
     /// True if the rows that the statement changes still count as guesses after they are committed.
     pub frees_keys: bool,
 }
@@ -65,14 +65,14 @@ pub struct MaskingEffect {
     /// The masked columns that it filters, joins, groups or aggregates, if there are any.
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
-    pub lost_costs: bool,
+    pub costs_disabled: bool,
     /// The screened columns whose values it replaces, if there are any. The edge sets this.
     pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
 
 /// Returns the facts of a statement that cannot be analyzed.
 #[must_use]
-pub fn unknown(reason: OpaqueReason) -> StatementFacts {
+pub fn opaque_facts(reason: OpaqueReason) -> StatementFacts {
     StatementFacts {
         kinds: [StatementKind::Unknown].into(),
         opaque: [reason].into(),
@@ -80,7 +80,7 @@ pub fn unknown(reason: OpaqueReason) -> StatementFacts {
     }
 }
 
-fn unmaskable() -> Denial {
+fn unmaskable_denial() -> Denial {
     Denial {
         reason: "the statement uses masked columns in a way that cannot be masked safely".into(),
         next_step: "leave those columns out, or ask an administrator for unmasked access".into(),
@@ -92,50 +92,59 @@ impl DecisionRequest<'_> {
     #[must_use]
     pub fn decide(&self, text: &str) -> DecisionOutcome {
         let analysis = writ_sql::analyze(text, self.catalog, self.names);
-        self.decide_on(text, &analysis, |facts| self.ask(facts))
+        self.decide_analyzed(text, &analysis, |facts| self.evaluate_policy(facts))
     }
 
     /// Evaluates policy on a statement's facts.
     #[must_use]
-    pub fn ask(&self, facts: &StatementFacts) -> Decision {
-        self.asker.evaluate(facts, &self.sensitive.used(facts))
+    pub fn evaluate_policy(&self, facts: &StatementFacts) -> Decision {
+        self.policy.evaluate(facts, &self.sensitive.used_by_statement(facts))
     }
 
     /// Applies the session's rules to a policy decision. Returns the result and the SQLSTATE to
     /// report if it is a denial.
     #[must_use]
-    pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
-        let mut decision = match self.asker.context.deployment() {
+    pub fn apply_session_rules(
+        &self,
+        facts: &StatementFacts,
+        decision: Decision,
+    ) -> (Decision, SqlState) {
+        let mut decision = match self.policy.context.deployment() {
             Some(_) => decision,
-            None => self.asker.apply_session_rules(
-                observe::relax(self, facts, decision),
+            None => self.policy.apply_session_rules(
+                observe::apply_observe_mode(self, facts, decision),
                 facts,
                 &self.names.role,
             ),
         };
-        let sqlstate = undefined_objects::refusal_code(facts, self.catalog, &mut decision);
-        unverified_calls::explain(self, facts, &mut decision);
+        let sqlstate = undefined_objects::denial_sqlstate(facts, self.catalog, &mut decision);
+        unverified_calls::add_approval_hint(self, facts, &mut decision);
         (decision, sqlstate)
     }
 
     /// Decides a query that is already analyzed. `answer` replaces policy evaluation, so that the
-    /// caller can return a cached result of [`DecisionRequest::ask`].
+    /// caller can return a cached result of [`DecisionRequest::evaluate_policy`].
     #[must_use]
-    pub fn decide_on(
+    pub fn decide_analyzed(
         &self,
         text: &str,
         analysis: &Analysis,
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
-        let Some(terms) = self.asker.context.deployment() else {
+        let Some(terms) = self.policy.context.deployment() else {
             return self.decide_by_policy(text, analysis, answer);
         };
         // Names are not qualified, because the analysis cannot follow everything that a migration does.
         let facts = analysis.facts().clone();
-        let (decision, sqlstate) =
-            self.judge(&facts, deployment::guarded(self, terms, (text, &facts), answer(&facts)));
-        let rewritten =
-            self.labelled(analysis, None).ok().flatten().filter(|_| labels::is_label_only(&facts));
+        let (decision, sqlstate) = self.apply_session_rules(
+            &facts,
+            deployment::apply_guard(self, terms, (text, &facts), answer(&facts)),
+        );
+        let rewritten = self
+            .add_label_to_sql(analysis, None)
+            .ok()
+            .flatten()
+            .filter(|_| labels::is_label_only(&facts));
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
@@ -149,17 +158,19 @@ impl DecisionRequest<'_> {
         let mut facts = analysis.facts().clone();
         facts.opaque.extend(analysis.stored_code());
         facts.opaque.extend(analysis.oracles(catalog, masks));
-        facts.opaque.extend(self.shows_by_moving(&facts));
-        unverified_calls::propose(self, text, &mut facts);
+        facts.opaque.extend(self.unmasking_rename_reason(&facts));
+        unverified_calls::make_reasons_approvable(self, text, &mut facts);
         let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, written_back) = match rewrite {
             Ok(found) => {
                 facts.opaque.extend(found.defined_over);
-                (masking.is_precaution, masking.lost_costs) =
+                (masking.is_precaution, masking.costs_disabled) =
                     (found.is_precaution, found.lost_costs);
-                if let Some(wrong) = mask_computations::refused(&found.computed_on, masks) {
-                    return mask_computations::refusal(self, facts, wrong);
+                if let Some(wrong) =
+                    mask_computations::first_forbidden_column(&found.computed_on, masks)
+                {
+                    return mask_computations::computation_denial(self, facts, wrong);
                 }
                 let columns = found.computed_on.into_iter().map(|it| it.column);
                 masking.computed_on =
@@ -171,23 +182,23 @@ impl DecisionRequest<'_> {
             }
             Err(reason) => {
                 facts.opaque.insert(reason);
-                let (mut decision, sqlstate) = self.judge(&facts, answer(&facts));
+                let (mut decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
                 // A statement whose data cannot be masked is denied even if policy allows opaque
                 // statements (E3).
                 if !matches!(decision.verdict, Verdict::Deny(_)) {
-                    decision.verdict = Verdict::Deny(unmaskable());
+                    decision.verdict = Verdict::Deny(unmaskable_denial());
                 }
                 return DecisionOutcome::new(facts, decision, sqlstate);
             }
         };
-        let rewritten = match self.labelled(analysis, rewritten) {
+        let rewritten = match self.add_label_to_sql(analysis, rewritten) {
             Ok(rewritten) => rewritten,
             Err(denial) => {
-                let decision = refusal(labels::LABEL_RULE, denial, self.asker.subject.epoch);
+                let decision = refusal(labels::LABEL_RULE, denial, self.policy.subject.epoch);
                 return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
             }
         };
-        let (decision, sqlstate) = self.judge(&facts, answer(&facts));
+        let (decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
         // With the setting off, a statement with a backslash is opaque and was not read.
         let escaped =
             |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
@@ -197,8 +208,8 @@ impl DecisionRequest<'_> {
             escaped(qualified.as_deref().unwrap_or(text)).or(qualified)
         });
         DecisionOutcome {
-            asks_constraints: !analysis.constraints_asked(catalog, masks).is_empty(),
-            tries: analysis.values_tried(catalog, masks).unwrap_or(1),
+            may_leak_via_constraint: !analysis.constraints_asked(catalog, masks).is_empty(),
+            guess_count: analysis.values_tried(catalog, masks).unwrap_or(1),
             frees_keys: analysis.tells_of_masked_keys(catalog, masks),
             facts,
             decision,
@@ -206,7 +217,7 @@ impl DecisionRequest<'_> {
             rewritten,
             masking,
             qualified: qualified.flatten(),
-            written_back,
+            mask_write_backs: written_back,
         }
     }
 }
@@ -230,9 +241,9 @@ impl DecisionOutcome {
             rewritten: None,
             masking: MaskingEffect::default(),
             qualified: None,
-            written_back: Vec::new(),
-            asks_constraints: false,
-            tries: 1,
+            mask_write_backs: Vec::new(),
+            may_leak_via_constraint: false,
+            guess_count: 1,
             frees_keys: false,
         }
     }

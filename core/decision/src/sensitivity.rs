@@ -19,7 +19,7 @@ pub use writ_model::config::SURE_PERCENT;
 /// Returns true if a classification is conclusive. Otherwise the column's values are screened in
 /// results.
 #[must_use]
-pub fn is_sure(finding: &ColumnClassification) -> bool {
+pub fn is_conclusive(finding: &ColumnClassification) -> bool {
     finding.is_sure()
 }
 
@@ -30,11 +30,11 @@ pub struct KnownColumns {
     /// Columns that an override marks as harmless.
     cleared: HashSet<ColumnRef>,
     /// Columns that an override gives a tag.
-    said: HashSet<ColumnRef>,
+    tagged_by_override: HashSet<ColumnRef>,
     /// Columns classified as harmless with low confidence, such as free text.
-    doubtful: HashSet<ColumnRef>,
+    low_confidence: HashSet<ColumnRef>,
     /// Columns that an override marks as untrusted or trusted text.
-    pub(crate) markers: HashMap<ColumnRef, Tag>,
+    pub(crate) trust_markers: HashMap<ColumnRef, Tag>,
 }
 
 impl KnownColumns {
@@ -49,19 +49,19 @@ impl KnownColumns {
             let ColumnRef { schema, relation, column } = &entry.column;
             // A marker says nothing about sensitivity, so detection still applies to its column.
             if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_marker) {
-                known.markers.insert(entry.column.clone(), marker);
+                known.trust_markers.insert(entry.column.clone(), marker);
                 continue;
             }
             if entry.source == ClassificationSource::Override && entry.tag.is_none() {
                 known.cleared.insert(entry.column.clone());
             }
             if entry.source == ClassificationSource::Override && entry.tag.is_some() {
-                known.said.insert(entry.column.clone());
+                known.tagged_by_override.insert(entry.column.clone());
             }
-            if is_sure(entry) {
-                known.doubtful.remove(&entry.column);
+            if is_conclusive(entry) {
+                known.low_confidence.remove(&entry.column);
             } else {
-                known.doubtful.insert(entry.column.clone());
+                known.low_confidence.insert(entry.column.clone());
             }
             known
                 .tags
@@ -75,8 +75,8 @@ impl KnownColumns {
     }
 
     /// Returns true if an override gives this column name a tag.
-    pub(crate) fn is_said(&self, column: &ColumnRef) -> bool {
-        self.said.contains(column)
+    pub(crate) fn has_override_tag(&self, column: &ColumnRef) -> bool {
+        self.tagged_by_override.contains(column)
     }
 
     /// Returns true if an override marks this column name as harmless.
@@ -90,7 +90,7 @@ impl KnownColumns {
     /// tags the partition's column. ATTACH PARTITION cannot be used to unmask data, because it
     /// reads the rows and policy decides on that read.
     #[must_use]
-    pub fn over_partitions(mut self, catalog: &Catalog) -> Self {
+    pub fn extend_to_partitions(mut self, catalog: &Catalog) -> Self {
         for cleared in self.cleared.clone() {
             let table = catalog.relation(&cleared.schema, &cleared.relation);
             let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
@@ -100,11 +100,12 @@ impl KnownColumns {
             while let Some(oid) = parts.pop() {
                 parts.extend(catalog.children(oid));
                 let Some(part) = catalog.relation_by_oid(oid) else { continue };
-                let here = place(part, &cleared.column);
+                let here = column_ref(part, &cleared.column);
                 let columns = self.tags.get_mut(&part.schema).and_then(|of| of.get_mut(&part.name));
-                if let Some(columns) = columns.filter(|_| !self.said.contains(&here)) {
+                if let Some(columns) = columns.filter(|_| !self.tagged_by_override.contains(&here))
+                {
                     columns.insert(cleared.column.clone(), None);
-                    self.doubtful.remove(&here);
+                    self.low_confidence.remove(&here);
                     self.cleared.insert(here);
                 }
             }
@@ -118,43 +119,45 @@ impl KnownColumns {
     /// Findings follow a relation's OID and a column's number, so they survive a swap of names. A
     /// new object under a known name does not inherit them.
     #[must_use]
-    pub fn carried(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
+    pub fn follow_renames(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut carried: Option<Self> = None;
         for relation in now.relations().iter().filter(|relation| holds_rows(relation.kind)) {
             let old = before.relation_by_oid(relation.oid);
             let changed = match old {
-                Some(old) => !goes_by_its_names(old, relation),
-                None => self.relation(&relation.schema, &relation.name).is_some(),
+                Some(old) => !has_unchanged_names(old, relation),
+                None => self.relation_tags(&relation.schema, &relation.name).is_some(),
             };
             if changed {
-                carried.get_or_insert_with(|| self.clone()).carry(self, old, relation);
+                carried
+                    .get_or_insert_with(|| self.clone())
+                    .copy_classifications(self, old, relation);
             }
         }
         carried
     }
 
     /// Copies the classifications of `old` in `known` to the names of `relation`.
-    fn carry(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
+    fn copy_classifications(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
         let mut columns = BTreeMap::new();
-        let found = old.and_then(|old| known.relation(&old.schema, &old.name));
+        let found = old.and_then(|old| known.relation_tags(&old.schema, &old.name));
         for column in &relation.columns {
-            let here = place(relation, &column.name);
+            let here = column_ref(relation, &column.name);
             let before = old.and_then(|old| {
                 let same = old.columns.iter().find(|other| other.number == column.number)?;
-                Some((place(old, &same.name), found?.get(&same.name)?.clone()))
+                Some((column_ref(old, &same.name), found?.get(&same.name)?.clone()))
             });
             // A "harmless" override applies only to the column that had the name.
             if before.as_ref().is_none_or(|(before, _)| *before != here) {
                 self.cleared.remove(&here);
             }
-            self.doubtful.remove(&here);
-            let said = known.relation(&relation.schema, &relation.name);
+            self.low_confidence.remove(&here);
+            let said = known.relation_tags(&relation.schema, &relation.name);
             let said = said.and_then(|said| said.get(&column.name)?.clone());
-            let said = said.filter(|_| known.said.contains(&here));
+            let said = said.filter(|_| known.tagged_by_override.contains(&here));
             match before {
                 Some((before, tag)) => {
-                    if known.doubtful.contains(&before) {
-                        self.doubtful.insert(here);
+                    if known.low_confidence.contains(&before) {
+                        self.low_confidence.insert(here);
                     }
                     columns.insert(column.name.clone(), tag.or(said));
                 }
@@ -175,19 +178,23 @@ impl KnownColumns {
     /// Copies the classifications of renamed relations to their new names, unless the new name is
     /// already classified. Returns `None` if there is nothing to copy.
     #[must_use]
-    pub fn renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
+    pub fn copy_to_renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut known = None;
         for relation in now.relations().iter().filter(|relation| holds_rows(relation.kind)) {
             let (schema, name) = (&relation.schema, &relation.name);
             let Some(old) = before.relation_by_oid(relation.oid) else { continue };
-            if (&old.schema, &old.name) == (schema, name) || self.relation(schema, name).is_some() {
+            if (&old.schema, &old.name) == (schema, name)
+                || self.relation_tags(schema, name).is_some()
+            {
                 continue;
             }
-            let Some(columns) = self.relation(&old.schema, &old.name).cloned() else { continue };
+            let Some(columns) = self.relation_tags(&old.schema, &old.name).cloned() else {
+                continue;
+            };
             let known: &mut Self = known.get_or_insert_with(|| self.clone());
             for column in columns.keys() {
-                if self.doubtful.contains(&place(old, column)) {
-                    known.doubtful.insert(place(relation, column));
+                if self.low_confidence.contains(&column_ref(old, column)) {
+                    known.low_confidence.insert(column_ref(relation, column));
                 }
             }
             known.tags.entry(schema.clone()).or_default().insert(name.clone(), columns);
@@ -195,7 +202,7 @@ impl KnownColumns {
         known
     }
 
-    fn relation(&self, schema: &str, name: &str) -> Option<&BTreeMap<String, Option<Tag>>> {
+    fn relation_tags(&self, schema: &str, name: &str) -> Option<&BTreeMap<String, Option<Tag>>> {
         self.tags.get(schema)?.get(name)
     }
 }
@@ -211,32 +218,32 @@ pub fn sensitive_columns(
     let mut found = Vec::new();
     if let Ok(tag) = SYSTEM_SENSITIVE.parse::<Tag>() {
         for (schema, relation, column) in writ_sql::sensitive_system_columns() {
-            found.push(sensitivity(schema, relation, column, &tag));
+            found.push(column_sensitivity(schema, relation, column, &tag));
         }
     }
     for relation in catalog.relations() {
         if holds_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
-            let known = known.relation(&relation.schema, &relation.name);
+            let known = known.relation_tags(&relation.schema, &relation.name);
             // The rows of a foreign table exist before the table is created.
             let own = relation.kind != RelationKind::ForeignTable && is_own(relation);
             if known.is_some() || !own {
-                of_relation(relation, known, &mut found);
+                collect_sensitive_columns(relation, known, &mut found);
             }
         }
     }
-    with_copies(catalog, known, found)
+    add_derived_columns(catalog, known, found)
 }
 
 /// Returns the column that represents all server activity statistics in policy evaluation.
-pub(crate) fn of_work() -> Vec<ColumnSensitivity> {
+pub(crate) fn server_activity_columns() -> Vec<ColumnSensitivity> {
     let (schema, relation, column) = writ_sql::WORK_COLUMN;
     let tag = writ_sql::WORK_TAG.parse::<Tag>();
-    tag.iter().map(|tag| sensitivity(schema, relation, column, tag)).collect()
+    tag.iter().map(|tag| column_sensitivity(schema, relation, column, tag)).collect()
 }
 
 /// Adds columns that are derived from sensitive ones, with the tags of their sources, unless an
 /// override marks them as harmless.
-pub(crate) fn with_copies(
+pub(crate) fn add_derived_columns(
     catalog: &Catalog,
     known: &KnownColumns,
     found: Vec<ColumnSensitivity>,
@@ -247,7 +254,7 @@ pub(crate) fn with_copies(
     }
     let mut tags: HashMap<SourceColumn, BTreeSet<Tag>> = HashMap::new();
     for ColumnSensitivity { column, tag } in &found {
-        if let Some(at) = place_of(catalog, column) {
+        if let Some(at) = resolve_source_column(catalog, column) {
             tags.entry(at).or_default().insert(tag.clone());
         }
     }
@@ -255,7 +262,7 @@ pub(crate) fn with_copies(
     loop {
         let before = more.len();
         for pair in &pairs {
-            let Some(column) = name_of(catalog, pair.column) else { continue };
+            let Some(column) = resolve_column_name(catalog, pair.column) else { continue };
             if known.cleared.contains(&column) {
                 continue;
             }
@@ -277,7 +284,7 @@ pub(crate) fn with_copies(
 /// Returns true if the values of a non-sensitive column must be screened in results.
 #[must_use]
 pub fn is_screened(relation: &Relation, column: &Column, known: &KnownColumns) -> bool {
-    let of_relation = known.relation(&relation.schema, &relation.name);
+    let of_relation = known.relation_tags(&relation.schema, &relation.name);
     // A table that the session created holds only the session's own data.
     let Some(columns) = of_relation.filter(|_| holds_rows(relation.kind)) else { return false };
     let name = ColumnRef {
@@ -285,17 +292,17 @@ pub fn is_screened(relation: &Relation, column: &Column, known: &KnownColumns) -
         relation: relation.name.clone(),
         column: column.name.clone(),
     };
-    let doubtful = !columns.contains_key(&column.name) || known.doubtful.contains(&name);
+    let doubtful = !columns.contains_key(&column.name) || known.low_confidence.contains(&name);
     doubtful && can_hold_text(column.type_category) && !known.cleared.contains(&name)
 }
 
-pub(super) fn place_of(catalog: &Catalog, column: &ColumnRef) -> Option<SourceColumn> {
+pub(super) fn resolve_source_column(catalog: &Catalog, column: &ColumnRef) -> Option<SourceColumn> {
     let relation = catalog.relation(&column.schema, &column.relation)?;
     let column = relation.column(&column.column)?.number;
     Some(SourceColumn { relation: relation.oid, column })
 }
 
-pub(super) fn name_of(catalog: &Catalog, at: SourceColumn) -> Option<ColumnRef> {
+pub(super) fn resolve_column_name(catalog: &Catalog, at: SourceColumn) -> Option<ColumnRef> {
     let relation = catalog.relation_by_oid(at.relation)?;
     let column = relation.columns.iter().find(|c| c.number == at.column)?;
     Some(ColumnRef {
@@ -305,12 +312,12 @@ pub(super) fn name_of(catalog: &Catalog, at: SourceColumn) -> Option<ColumnRef> 
     })
 }
 
-pub(crate) fn place(of: &Relation, column: &str) -> ColumnRef {
+pub(crate) fn column_ref(of: &Relation, column: &str) -> ColumnRef {
     ColumnRef { schema: of.schema.clone(), relation: of.name.clone(), column: column.to_owned() }
 }
 
 /// Returns true if neither the relation nor its existing columns were renamed.
-fn goes_by_its_names(before: &Relation, now: &Relation) -> bool {
+fn has_unchanged_names(before: &Relation, now: &Relation) -> bool {
     let kept = |column: &Column| {
         before.columns.iter().all(|old| (old.number == column.number) == (old.name == column.name))
     };
@@ -333,7 +340,7 @@ fn is_temporary(relation: &Relation) -> bool {
     relation.schema.starts_with("pg_temp") || relation.schema.starts_with("pg_toast")
 }
 
-fn of_relation(
+fn collect_sensitive_columns(
     relation: &Relation,
     known: Option<&BTreeMap<String, Option<Tag>>>,
     found: &mut Vec<ColumnSensitivity>,
@@ -353,7 +360,7 @@ fn of_relation(
             None => None,
         };
         if let Some(tag) = tag {
-            found.push(sensitivity(&relation.schema, &relation.name, &column.name, &tag));
+            found.push(column_sensitivity(&relation.schema, &relation.name, &column.name, &tag));
         }
     }
 }
@@ -372,7 +379,7 @@ pub fn can_be_personal(category: char) -> bool {
     category == 'D' || can_hold_text(category)
 }
 
-fn sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnSensitivity {
+fn column_sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnSensitivity {
     ColumnSensitivity {
         column: ColumnRef {
             schema: schema.to_owned(),
@@ -416,7 +423,7 @@ mod tests {
         }
     }
 
-    fn entry(
+    fn classification(
         column: &str,
         tag: Option<&str>,
         source: ClassificationSource,
@@ -450,8 +457,8 @@ mod tests {
             vec![],
         );
         let found = [
-            entry("id", None, ClassificationSource::Detected),
-            entry("ssn", Some("pii.national_id"), ClassificationSource::Detected),
+            classification("id", None, ClassificationSource::Detected),
+            classification("ssn", Some("pii.national_id"), ClassificationSource::Detected),
         ];
         let known = KnownColumns::new(&[], &found);
         let expected = vec![
@@ -462,15 +469,16 @@ mod tests {
     }
 
     #[test]
-    fn a_persons_word_wins() {
+    fn a_harmless_override_takes_precedence_over_a_detected_tag() {
         let catalog = Catalog::new(150_000, vec![table("people", &[("ssn", 'S')])], vec![]);
-        let found = [entry("ssn", Some("pii.national_id"), ClassificationSource::Detected)];
-        let said = [entry("ssn", None, ClassificationSource::Override)];
+        let found =
+            [classification("ssn", Some("pii.national_id"), ClassificationSource::Detected)];
+        let said = [classification("ssn", None, ClassificationSource::Override)];
         assert_eq!(tags(&catalog, &KnownColumns::new(&said, &found), false), vec![]);
     }
 
     #[test]
-    fn a_persons_word_on_a_partitioned_table_is_for_its_partitions() {
+    fn a_harmless_override_on_a_partitioned_table_covers_its_partitions() {
         let columns = [("id", 'N'), ("note", 'S')];
         let part = |oid, name: &str, parent| Relation {
             oid,
@@ -483,7 +491,7 @@ mod tests {
             Catalog::new(150_000, [vec![people], parts.into()].concat(), vec![])
         };
         let at = |relation: &str, tag, source| {
-            let found = entry("note", tag, source);
+            let found = classification("note", tag, source);
             let column = ColumnRef { relation: relation.into(), ..found.column };
             ColumnClassification { column, ..found }
         };
@@ -493,7 +501,7 @@ mod tests {
         ];
         let tagged = |said: &[ColumnClassification], kind| {
             let catalog = of(kind);
-            let known = KnownColumns::new(said, &found).over_partitions(&catalog);
+            let known = KnownColumns::new(said, &found).extend_to_partitions(&catalog);
             let tagged = sensitive_columns(&catalog, &known, |_| false).into_iter();
             let notes = tagged.filter(|s| s.column.column == "note");
             notes.map(|s| format!("{} {}", s.column.relation, s.tag)).collect::<Vec<_>>()
@@ -525,8 +533,10 @@ mod tests {
         };
         let catalog =
             Catalog::new(150_000, vec![table("people", &columns)], vec![]).with_behind(behind);
-        let mut found: Vec<_> =
-            columns.iter().map(|(c, _)| entry(c, None, ClassificationSource::Detected)).collect();
+        let mut found: Vec<_> = columns
+            .iter()
+            .map(|(c, _)| classification(c, None, ClassificationSource::Detected))
+            .collect();
         found[1].tag = "pii.national_id".parse().ok();
         let tagged = |known: &KnownColumns| {
             let tagged = tags(&catalog, known, false).into_iter();
@@ -535,13 +545,13 @@ mod tests {
         let expected = ["again", "hash", "ssn"].map(|c| format!("{c} pii.national_id"));
         assert_eq!(tagged(&KnownColumns::new(&[], &found)), expected.into());
         // An override clears the tag of the column and of the columns derived from it.
-        let said = [entry("hash", None, ClassificationSource::Override)];
+        let said = [classification("hash", None, ClassificationSource::Override)];
         let expected = ["ssn pii.national_id".to_owned()];
         assert_eq!(tagged(&KnownColumns::new(&said, &found)), expected.into());
     }
 
     #[test]
-    fn an_unseen_table_hides_its_texts_unless_the_session_made_it() {
+    fn text_columns_of_a_new_table_are_masked_unless_the_session_created_it() {
         let catalog =
             Catalog::new(150_000, vec![table("fresh", &[("id", 'N'), ("t", 'S')])], vec![]);
         let known = KnownColumns::default();
@@ -551,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_table_hides_its_texts_even_from_the_session_that_made_it() {
+    fn text_columns_of_a_new_foreign_table_are_masked_even_for_its_creator() {
         let foreign = Relation { kind: RelationKind::ForeignTable, ..table("far", &[("t", 'S')]) };
         let catalog = Catalog::new(150_000, vec![foreign], vec![]);
         let expected = vec![("t".to_owned(), "unclassified".to_owned())];

@@ -113,7 +113,7 @@ pub struct SimulatedCatalog {
     catalog: Catalog,
     known: KnownColumns,
     sensitive: SensitiveColumns,
-    former: RecentRenames,
+    renames: RecentRenames,
     names: NameContext,
 }
 
@@ -130,12 +130,12 @@ impl SimulatedCatalog {
             implicit_code,
         } = snapshot;
         let catalog = Catalog::new(server_version, relations, functions).with_behind(implicit_code);
-        let known = KnownColumns::new(classifications, &[]).over_partitions(&catalog);
+        let known = KnownColumns::new(classifications, &[]).extend_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         let default_path =
             Arc::new(DefaultSearchPath { schemas: search_path.clone(), missing: Vec::new() });
         let names = NameContext { search_path, role, default_path, ..NameContext::default() };
-        Self { catalog, known, sensitive, former: RecentRenames::default(), names }
+        Self { catalog, known, sensitive, renames: RecentRenames::default(), names }
     }
 }
 
@@ -184,7 +184,7 @@ impl<'a> SimulatedSession<'a> {
         Ok(Self { policies, subject, context, limits, role })
     }
 
-    fn asker(&self) -> PolicyContext<'_> {
+    fn policy_context(&self) -> PolicyContext<'_> {
         let is_query =
             self.context.delegated.as_ref().is_some_and(|it| it.channel == SessionChannel::Query);
         let read_only = self.limits.read_only || is_query;
@@ -205,17 +205,17 @@ impl<'a> SimulatedSession<'a> {
     /// Decides a statement from its facts. `used` lists the sensitive columns among them.
     #[must_use]
     pub fn decide_facts(&self, facts: &StatementFacts, used: &[ColumnSensitivity]) -> Decision {
-        self.asker().decide(facts, used, self.role.as_deref().unwrap_or_default())
+        self.policy_context().decide(facts, used, self.role.as_deref().unwrap_or_default())
     }
 
     /// Returns the session's masks on these columns.
-    pub fn masks_on(&self, columns: &[ColumnSensitivity]) -> Result<ColumnMasks, Denial> {
+    pub fn masks_for_columns(&self, columns: &[ColumnSensitivity]) -> Result<ColumnMasks, Denial> {
         self.policies.masks(&self.subject, &self.mask_context(), columns)
     }
 
     /// Returns all of the session's masks in a database.
     pub fn masks(&self, database: &SimulatedCatalog) -> Result<ColumnMasks, Denial> {
-        crate::masks(
+        crate::masks_for_principal(
             self.policies,
             &self.subject,
             &self.mask_context(),
@@ -248,13 +248,13 @@ impl<'a> SimulatedSession<'a> {
                 );
             }
         };
-        let SimulatedCatalog { catalog, known, sensitive, former, names } = database;
+        let SimulatedCatalog { catalog, known, sensitive, renames: former, names } = database;
         let names = &NameContext {
             role: self.role.clone().unwrap_or_else(|| names.role.clone()),
             ..names.clone()
         };
-        let shared = ClassifiedCatalog { catalog, known, sensitive, former };
-        DecisionRequest { asker: self.asker(), names, catalog, sensitive, masks, shared }
+        let shared = ClassifiedCatalog { catalog, known, sensitive, renames: former };
+        DecisionRequest { policy: self.policy_context(), names, catalog, sensitive, masks, shared }
             .decide(sql)
     }
 }

@@ -9,14 +9,14 @@ pub(crate) const CLOSED_RULE: &str = "closed.opaque";
 
 /// Returns true if the catalog lists all functions and none has this name. A name with spaces
 /// (`triggers of …`) describes other code, not a function.
-fn is_missing(catalog: &Catalog, function: &str) -> bool {
+fn is_function_missing(catalog: &Catalog, function: &str) -> bool {
     let none = |name: &str| catalog.functions_named(name).next().is_none();
     !function.contains(' ') && !none("count") && function.rsplit('.').next().is_some_and(none)
 }
 
 /// Returns the SQLSTATE of a denial. If a function does not exist, this also replaces the message
 /// in `decision`, because policy evaluation cannot know that.
-pub(crate) fn refusal_code(
+pub(crate) fn denial_sqlstate(
     facts: &StatementFacts,
     catalog: &Catalog,
     decision: &mut Decision,
@@ -28,7 +28,7 @@ pub(crate) fn refusal_code(
         Some(OpaqueReason::Syntax(_)) => sqlstate::SYNTAX_ERROR,
         Some(OpaqueReason::UnknownRelation(_)) => sqlstate::UNDEFINED_TABLE,
         Some(OpaqueReason::UnknownColumn(_)) => sqlstate::UNDEFINED_COLUMN,
-        Some(OpaqueReason::UntrustedFunction(name)) if is_missing(catalog, name) => {
+        Some(OpaqueReason::UntrustedFunction(name)) if is_function_missing(catalog, name) => {
             if let Verdict::Deny(denial) = &mut decision.verdict {
                 denial.reason = format!("function {name} does not exist");
                 denial.next_step = "check the name; if the function was just created outside the gateway, retry in a few seconds".into();
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_function_is_missing_where_all_are_known() {
+    fn a_function_is_reported_missing_only_if_the_catalog_lists_all_functions() {
         let function = |name: &str| Function {
             oid: 2_147,
             schema: "pg_catalog".into(),
@@ -63,8 +63,8 @@ mod tests {
             ("pg_catalog.lo_creat", false),
             ("triggers of public.orders", false),
         ] {
-            assert_eq!(is_missing(&whole, name), missing, "{name}");
+            assert_eq!(is_function_missing(&whole, name), missing, "{name}");
         }
-        assert!(!is_missing(&Catalog::new(150_000, vec![], vec![]), "nowhere"));
+        assert!(!is_function_missing(&Catalog::new(150_000, vec![], vec![]), "nowhere"));
     }
 }

@@ -7,21 +7,23 @@ use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind, StatementFacts, Tag}
 use writ_policy::ColumnSensitivity;
 
 use crate::classified_catalog::SensitiveColumns;
-use crate::sensitivity::{KnownColumns, can_hold_text, holds_rows, place, with_copies};
+use crate::sensitivity::{
+    KnownColumns, add_derived_columns, can_hold_text, column_ref, holds_rows,
+};
 
 /// Returns the columns that hold untrusted text, including those that are computed from one.
-pub(crate) fn columns(catalog: &Catalog, known: &KnownColumns) -> HashSet<ColumnRef> {
+pub(crate) fn untrusted_columns(catalog: &Catalog, known: &KnownColumns) -> HashSet<ColumnRef> {
     let Ok(tag) = UNTRUSTED_TEXT.parse::<Tag>() else { return HashSet::new() };
     let tables = catalog.relations().iter().filter(|it| holds_rows(it.kind) && !it.is_system());
     let texts = tables.flat_map(|table| {
         let texts = table.columns.iter().filter(|it| can_hold_text(it.type_category));
-        texts.map(move |column| place(table, &column.name))
+        texts.map(move |column| column_ref(table, &column.name))
     });
     let found = texts
-        .filter(|it| is_untrusted(&it.relation, &it.column, known.markers.get(it)))
+        .filter(|it| is_untrusted(&it.relation, &it.column, known.trust_markers.get(it)))
         .map(|column| ColumnSensitivity { column, tag: tag.clone() });
     // A copy that is harmless to disclose can still hold an instruction, so no override applies.
-    let all = with_copies(catalog, &KnownColumns::default(), found.collect());
+    let all = add_derived_columns(catalog, &KnownColumns::default(), found.collect());
     all.into_iter().map(|it| it.column).collect()
 }
 

@@ -11,7 +11,7 @@ use crate::undefined_objects::CLOSED_RULE;
 const REQUEST: &str = "/* writ:request-approval */";
 
 /// Returns the OIDs of the functions that a reason names, except built-in ones, which can reach the server's files.
-fn functions(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
+fn user_function_oids(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
     let (OpaqueReason::UntrustedFunction(name) | OpaqueReason::DynamicSql(name)) = reason else {
         return Vec::new();
     };
@@ -29,9 +29,13 @@ fn functions(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
 }
 
 /// Replaces the reasons for which policy would refuse the statement by those that it can hold.
-pub(crate) fn propose(request: &DecisionRequest<'_>, text: &str, facts: &mut StatementFacts) {
+pub(crate) fn make_reasons_approvable(
+    request: &DecisionRequest<'_>,
+    text: &str,
+    facts: &mut StatementFacts,
+) {
     let catalog = request.catalog;
-    let replaced = |reason: &OpaqueReason| match functions(reason, catalog).as_slice() {
+    let replaced = |reason: &OpaqueReason| match user_function_oids(reason, catalog).as_slice() {
         // An event trigger is stored code that the DDL runs. It returns nothing.
         [oid]
             if facts.has_permanent_ddl() && catalog.hooks(0).any(|hook| hook.function == *oid) =>
@@ -44,25 +48,28 @@ pub(crate) fn propose(request: &DecisionRequest<'_>, text: &str, facts: &mut Sta
         _ => reason.clone(),
     };
     let proposed = facts.opaque.iter().map(replaced).collect();
-    if proposed != facts.opaque && is_closed(&request.ask(facts)) {
+    if proposed != facts.opaque && is_denied_as_opaque(&request.evaluate_policy(facts)) {
         facts.opaque = proposed;
     }
 }
 
-fn is_closed(decision: &Decision) -> bool {
+fn is_denied_as_opaque(decision: &Decision) -> bool {
     matches!(decision.verdict, Verdict::Deny(_))
         && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE)
 }
 
 /// Adds the way to ask for an approval to a refusal that one could lift.
-pub(crate) fn explain(
+pub(crate) fn add_approval_hint(
     request: &DecisionRequest<'_>,
     facts: &StatementFacts,
     decision: &mut Decision,
 ) {
-    let can_ask = is_closed(decision)
-        && request.asker.subject.actor.chain.is_empty()
-        && facts.opaque.iter().any(|reason| !functions(reason, request.catalog).is_empty());
+    let can_ask = is_denied_as_opaque(decision)
+        && request.policy.subject.actor.chain.is_empty()
+        && facts
+            .opaque
+            .iter()
+            .any(|reason| !user_function_oids(reason, request.catalog).is_empty());
     if let (Verdict::Deny(denial), true) = (&mut decision.verdict, can_ask)
         && !denial.next_step.contains(REQUEST)
     {

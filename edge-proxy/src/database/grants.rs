@@ -65,8 +65,8 @@ async fn needed(state: &Arc<DatabaseState>) -> Repairs {
         let readable = ReadableColumns::new(&state.catalog, state.sensitive());
         let existing = state.roles.privileges.iter().filter(|(_, privileges)| privileges.exists());
         let of_role = |(kind, privileges): (&LoginKind, &Arc<RolePrivileges>)| {
-            let repairs =
-                RolePlan { kind: *kind, name: "", readable: &readable, privileges }.repairs();
+            let repairs = RolePlan { kind: *kind, name: "", readable: &readable, privileges }
+                .repair_transactions();
             repairs.into_iter().map(|repair| (*kind, repair)).collect::<Repairs>()
         };
         existing.flat_map(of_role).collect()

@@ -34,14 +34,14 @@ impl OverrideBindingStore {
         Self { file: Some(file), meant: known.into_iter().collect() }
     }
 
-    /// Calls [`OverrideBindings::follow`], and saves the bindings if they changed.
+    /// Calls [`OverrideBindings::follow_renames`], and saves the bindings if they changed.
     pub fn follow(
         &mut self,
         known: &[ColumnClassification],
         now: &Catalog,
     ) -> Vec<ColumnClassification> {
         let before = self.meant.clone();
-        let all = self.meant.follow(known, now);
+        let all = self.meant.follow_renames(known, now);
         if let Some(file) = self.file.as_ref().filter(|_| self.meant != before)
             && let Err(error) = self.keep(file)
         {

@@ -66,7 +66,7 @@ impl RoleState {
 
     /// Returns the script that creates or corrects these roles.
     pub(crate) fn setup_script(roles: &[Self]) -> String {
-        RolePlan::script(&roles.iter().map(Self::plan).collect::<Vec<_>>())
+        RolePlan::setup_script(&roles.iter().map(Self::plan).collect::<Vec<_>>())
     }
 }
 

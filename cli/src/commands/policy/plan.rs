@@ -132,7 +132,7 @@ impl TrafficReplayer<'_> {
         }
         let mut inputs = Vec::new();
         for (at, (actor_then, actor_now)) in moments {
-            let contexts = self.unrecorded.contexts(
+            let contexts = self.unrecorded.possible_contexts(
                 recorded_context(group, &actor_then, at),
                 actor_then.principal.id.kind(),
                 facts,

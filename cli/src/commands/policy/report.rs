@@ -125,7 +125,7 @@ impl PlanReport {
     }
 
     pub(super) fn widens_access(&self) -> bool {
-        self.changes.keys().any(|(change, ..)| change.widens())
+        self.changes.keys().any(|(change, ..)| change.widens_access())
     }
 
     fn summary_sentence(&self) -> String {
@@ -161,7 +161,7 @@ impl PlanReport {
             &StatementTally,
         )| {
             json!({
-                "change": change.as_str(), "widens": change.widens(), "cause": cause, "principal": principal,
+                "change": change.as_str(), "widens": change.widens_access(), "cause": cause, "principal": principal,
                 "statements": tally.count, "examples": tally.example_texts(),
             })
         };

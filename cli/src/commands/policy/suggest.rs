@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::json;
-use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function};
+use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function_name};
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::text::counted;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
@@ -155,7 +155,7 @@ fn suggest_rules(
         let calls = facts
             .opaque
             .iter()
-            .filter_map(user_function)
+            .filter_map(user_function_name)
             .filter(|_| group.column_list("rules").any(|it| it == OBSERVED_REFUSAL));
         let calls = calls
             .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));

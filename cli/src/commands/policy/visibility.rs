@@ -92,8 +92,9 @@ impl VisibilityEvaluator {
         let tagged = |columns: &[ColumnClassification]| {
             columns.iter().filter_map(column_sensitivity).collect::<Vec<_>>()
         };
-        let masks =
-            session.masks_on(&tagged(known)).map_err(|denial| Failure::other(denial.reason))?;
+        let masks = session
+            .masks_for_columns(&tagged(known))
+            .map_err(|denial| Failure::other(denial.reason))?;
         let read = |columns: &[ColumnClassification]| {
             session.decide_facts(&select_facts(columns), &tagged(columns))
         };

@@ -11,14 +11,15 @@ mod sessions;
 
 pub use plan::{RelationRepair, RolePlan, RoleProblem};
 pub use privileges::{
-    RoleFault, RolePrivileges, faults_query, privileges_query, role_fingerprint_query,
-    text_expression,
+    RoleFault, RolePrivileges, faults_query, hex_text_expression, privileges_query,
+    role_fingerprint_query,
 };
 pub use readable::ReadableColumns;
 pub use sessions::{
-    LimitedRoles, RoleVersion, hides_everything, is_maintenance, needs_main_login, stops_sessions,
+    LimitedRoles, RoleVersion, is_backend_stop_query, is_maintenance, masks_all_sensitive,
+    needs_main_login,
 };
 
-fn quoted(name: &str) -> String {
+fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

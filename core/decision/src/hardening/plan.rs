@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use writ_model::RelationKind;
 use writ_model::config::LoginKind;
 
-use super::privileges::{RelationAccess, RolePrivileges, text_expression};
-use super::quoted;
+use super::privileges::{RelationAccess, RolePrivileges, hex_text_expression};
+use super::quote_identifier;
 use super::readable::{ReadableColumns, ReadableRelation};
 
 /// The privileges that one limited role should have, beside those that it has.
@@ -51,52 +51,59 @@ pub struct RelationRepair {
 /// The privileges that a role has and should have on one relation.
 struct Comparison<'a> {
     relation: &'a ReadableRelation,
-    held: RelationAccess,
+    granted: RelationAccess,
     wanted: RelationAccess,
 }
 
 impl Comparison<'_> {
     fn extra_privileges(&self) -> impl Iterator<Item = &String> {
-        let extra = self.held.privileges.difference(&self.wanted.privileges);
+        let extra = self.granted.privileges.difference(&self.wanted.privileges);
         extra.filter(|it| !(self.relation.is_harmless_view && *it == "SELECT"))
     }
 
-    fn masked_but_readable(&self) -> impl Iterator<Item = &String> {
-        self.relation.masked.iter().filter(|column| self.held.reads(column))
+    fn readable_masked_columns(&self) -> impl Iterator<Item = &String> {
+        self.relation.masked.iter().filter(|column| self.granted.can_read_column(column))
     }
 
-    fn revokes(&self) -> bool {
-        let reads_more = self.held.columns.iter().any(|column| !self.wanted.reads(column));
+    fn needs_revoke(&self) -> bool {
+        let reads_more =
+            self.granted.columns.iter().any(|column| !self.wanted.can_read_column(column));
         self.extra_privileges().next().is_some() || (reads_more && !self.relation.is_harmless_view)
     }
 
     fn missing_privileges(&self) -> impl Iterator<Item = &String> {
-        self.wanted.privileges.difference(&self.held.privileges)
+        self.wanted.privileges.difference(&self.granted.privileges)
     }
 
     fn missing_columns(&self) -> impl Iterator<Item = &String> {
-        self.wanted.columns.iter().filter(|column| !self.held.reads(column))
+        self.wanted.columns.iter().filter(|column| !self.granted.can_read_column(column))
     }
 
-    fn differs(&self) -> bool {
-        self.revokes() || self.missing_privileges().chain(self.missing_columns()).next().is_some()
+    fn needs_repair(&self) -> bool {
+        self.needs_revoke()
+            || self.missing_privileges().chain(self.missing_columns()).next().is_some()
     }
 
     fn is_dangerous(&self) -> bool {
-        let reads = self.relation.is_sensitive && self.masked_but_readable().next().is_some();
+        let reads = self.relation.is_sensitive && self.readable_masked_columns().next().is_some();
         let controls = self.extra_privileges().any(|it| it == "TRUNCATE" || it == "TRIGGER");
         self.relation.kind != RelationKind::View && (reads || controls)
     }
 
-    fn table(&self) -> String {
-        format!("{}.{}", quoted(&self.relation.schema), quoted(&self.relation.name))
+    fn quoted_table_name(&self) -> String {
+        format!(
+            "{}.{}",
+            quote_identifier(&self.relation.schema),
+            quote_identifier(&self.relation.name)
+        )
     }
 
     /// Returns the statements that replace the privileges of `role`, which is quoted.
-    fn statements(&self, role: &str) -> String {
+    fn repair_sql(&self, role: &str) -> String {
         let kind = if self.relation.kind == RelationKind::Sequence { "SEQUENCE " } else { "" };
-        let object = format!("{kind}{}", self.table());
-        let columns: Vec<String> = self.wanted.columns.iter().map(|it| quoted(it)).collect();
+        let object = format!("{kind}{}", self.quoted_table_name());
+        let columns: Vec<String> =
+            self.wanted.columns.iter().map(|it| quote_identifier(it)).collect();
         let select = (!columns.is_empty()).then(|| format!("SELECT ({})", columns.join(", ")));
         let privileges: Vec<String> =
             select.into_iter().chain(self.wanted.privileges.iter().cloned()).collect();
@@ -109,12 +116,16 @@ impl Comparison<'_> {
 }
 
 impl<'a> RolePlan<'a> {
-    fn role(&self) -> &'a str {
+    fn role_name(&self) -> &'a str {
         self.privileges.role.as_deref().unwrap_or(self.name)
     }
 
     /// Returns what the role should be able to do with a relation. That is never more than the main login can do.
-    fn wanted(&self, relation: &ReadableRelation, of_main: &RelationAccess) -> RelationAccess {
+    fn desired_access(
+        &self,
+        relation: &ReadableRelation,
+        of_main: &RelationAccess,
+    ) -> RelationAccess {
         use RelationKind as K;
         // Without a privilege, PostgreSQL also refuses the triggers and functions that would see other rows.
         if self.privileges.other_rows.contains(&relation.oid) {
@@ -139,7 +150,8 @@ impl<'a> RolePlan<'a> {
             K::View => self.kind == LoginKind::Writer && !relation.is_harmless_view,
             kind => kind != K::Sequence,
         };
-        let columns = relation.readable.iter().filter(|it| has_columns && of_main.reads(it));
+        let columns =
+            relation.readable.iter().filter(|it| has_columns && of_main.can_read_column(it));
         // Counting rows requires a privilege on some column, or on a table that has none.
         let whole =
             of_main.privileges.get("SELECT").filter(|_| has_columns && relation.has_no_columns);
@@ -149,24 +161,26 @@ impl<'a> RolePlan<'a> {
         }
     }
 
-    fn comparisons(self) -> impl Iterator<Item = Comparison<'a>> {
+    fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
         self.readable.0.iter().filter_map(move |relation| {
-            let wanted = self.wanted(relation, self.privileges.of_main.get(&relation.oid)?);
+            let wanted = self.desired_access(relation, self.privileges.of_main.get(&relation.oid)?);
             let held = self.privileges.of_role.get(&relation.oid).cloned().unwrap_or_default();
-            Some(Comparison { relation, held, wanted })
+            Some(Comparison { relation, granted: held, wanted })
         })
     }
 
     fn schema_grants(&self) -> impl Iterator<Item = String> {
-        let role = quoted(self.role());
+        let role = quote_identifier(self.role_name());
         let schemas = self.privileges.closed_schemas.iter();
-        schemas.map(move |schema| format!("GRANT USAGE ON SCHEMA {} TO {role};", quoted(schema)))
+        schemas.map(move |schema| {
+            format!("GRANT USAGE ON SCHEMA {} TO {role};", quote_identifier(schema))
+        })
     }
 
     /// Returns the transactions that correct the privileges of an existing role.
     #[must_use]
-    pub fn repairs(&self) -> Vec<RelationRepair> {
-        let role = quoted(self.role());
+    pub fn repair_transactions(&self) -> Vec<RelationRepair> {
+        let role = quote_identifier(self.role_name());
         let grants: String = self.schema_grants().collect();
         let schemas = (!grants.is_empty()).then_some(RelationRepair {
             oid: 0,
@@ -175,21 +189,21 @@ impl<'a> RolePlan<'a> {
             is_dangerous: false,
             is_new: true,
         });
-        let relations = self.comparisons().filter(Comparison::differs).map(|it| {
+        let relations = self.compare_privileges().filter(Comparison::needs_repair).map(|it| {
             // GRANT takes no lock, and would make concurrent DDL fail with "tuple concurrently updated". An urgent
             // revocation goes without it, because the role's own sessions could hold a conflicting lock.
             let lock = match it.relation.kind {
                 RelationKind::Table | RelationKind::PartitionedTable if !it.is_dangerous() => {
-                    format!("LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE;\n", it.table())
+                    format!("LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE;\n", it.quoted_table_name())
                 }
                 _ => String::new(),
             };
             RelationRepair {
                 oid: it.relation.oid,
-                sql: format!("{lock}{}", it.statements(&role)),
-                revokes: it.revokes(),
+                sql: format!("{lock}{}", it.repair_sql(&role)),
+                revokes: it.needs_revoke(),
                 is_dangerous: it.is_dangerous(),
-                is_new: it.held == RelationAccess::default(),
+                is_new: it.granted == RelationAccess::default(),
             }
         });
         schemas.into_iter().chain(relations).collect()
@@ -197,16 +211,16 @@ impl<'a> RolePlan<'a> {
 
     /// Returns one script for several roles. It runs in one transaction, and can be run again.
     #[must_use]
-    pub fn script(plans: &[Self]) -> String {
+    pub fn setup_script(plans: &[Self]) -> String {
         let head = "-- Run this as a role that may create roles and owns the tables. It is safe to run again.";
-        let roles: Vec<String> = plans.iter().map(Self::statements).collect();
+        let roles: Vec<String> = plans.iter().map(Self::role_setup_sql).collect();
         format!("{head}\nBEGIN;\n\n{}\n\nCOMMIT;\n", roles.join("\n\n"))
     }
 
-    fn statements(&self) -> String {
+    fn role_setup_sql(&self) -> String {
         let RolePrivileges { main, database, search_path, .. } = self.privileges;
-        let (role, in_database) = (quoted(self.role()), quoted(database));
-        let (name, main_name) = (literal(self.role()), literal(main));
+        let (role, in_database) = (quote_identifier(self.role_name()), quote_identifier(database));
+        let (name, main_name) = (dollar_safe_literal(self.role_name()), dollar_safe_literal(main));
         let (purpose, privileges) = match self.kind {
             LoginKind::Writer => {
                 ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")
@@ -214,7 +228,7 @@ impl<'a> RolePlan<'a> {
             LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
         };
         let path = writ_sql::schemas_of(search_path).unwrap_or_default();
-        let path = path.iter().map(|schema| quoted(schema));
+        let path = path.iter().map(|schema| quote_identifier(schema));
         let path = Some(path.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
         let mut lines = vec![
             format!(
@@ -232,7 +246,11 @@ impl<'a> RolePlan<'a> {
             ),
         ];
         lines.extend(self.schema_grants());
-        lines.extend(self.comparisons().filter(Comparison::differs).map(|it| it.statements(&role)));
+        lines.extend(
+            self.compare_privileges()
+                .filter(Comparison::needs_repair)
+                .map(|it| it.repair_sql(&role)),
+        );
         lines.join("\n")
     }
 
@@ -262,26 +280,26 @@ impl<'a> RolePlan<'a> {
         for schema in &self.privileges.closed_schemas {
             add("not_granted", schema, "the role cannot use this schema".into());
         }
-        for it in self.comparisons() {
+        for it in self.compare_privileges() {
             let table = format!("{}.{}", it.relation.schema, it.relation.name);
             if self.privileges.other_rows.contains(&it.relation.oid) {
-                let (problem, remedy) = other_rows(it.relation.kind);
+                let (problem, remedy) = row_mismatch_reason(it.relation.kind);
                 add("row_security", &table, format!("{problem}; {remedy}"));
             }
-            for column in it.masked_but_readable() {
+            for column in it.readable_masked_columns() {
                 add(
                     "reads_masked",
                     &format!("{table}.{column}"),
                     "masked, but the role can read it".into(),
                 );
             }
-            if let Some(extra) = listed(it.extra_privileges()) {
+            if let Some(extra) = join_sorted_names(it.extra_privileges()) {
                 add("excess", &table, format!("the role has {extra}, and should not"));
             }
-            if let Some(missing) = listed(it.missing_privileges()) {
+            if let Some(missing) = join_sorted_names(it.missing_privileges()) {
                 add("not_granted", &table, format!("the role lacks {missing}"));
             }
-            if let Some(columns) = listed(it.missing_columns()) {
+            if let Some(columns) = join_sorted_names(it.missing_columns()) {
                 add(
                     "not_granted",
                     &table,
@@ -304,7 +322,7 @@ impl<'a> RolePlan<'a> {
 }
 
 /// Returns the reason that a role would get other rows from a relation of this kind, and the remedy.
-pub(super) fn other_rows(kind: RelationKind) -> (&'static str, &'static str) {
+pub(super) fn row_mismatch_reason(kind: RelationKind) -> (&'static str, &'static str) {
     match kind == RelationKind::View {
         true => (
             "the view uses current_user, so it would give the role other rows than the main login",
@@ -317,15 +335,15 @@ pub(super) fn other_rows(kind: RelationKind) -> (&'static str, &'static str) {
     }
 }
 
-fn listed<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {
+fn join_sorted_names<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {
     let names: BTreeSet<&str> = names.map(String::as_str).collect();
     (!names.is_empty()).then(|| names.into_iter().collect::<Vec<_>>().join(", "))
 }
 
 /// Returns an expression for a name that is safe inside a dollar-quoted block.
-fn literal(name: &str) -> String {
+fn dollar_safe_literal(name: &str) -> String {
     match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
         true => format!("'{name}'"),
-        false => text_expression(name),
+        false => hex_text_expression(name),
     }
 }

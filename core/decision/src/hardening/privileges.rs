@@ -16,7 +16,7 @@ const ASKS_ROLE: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text";
 
 /// Returns an SQL expression for `text`. Hexadecimal digits mean the same under every setting of a session.
 #[must_use]
-pub fn text_expression(text: &str) -> String {
+pub fn hex_text_expression(text: &str) -> String {
     let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
     let digits: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
     format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')")
@@ -24,10 +24,10 @@ pub fn text_expression(text: &str) -> String {
 
 /// Returns a query for the role of a user name. A hosted service may route by a suffix of that name,
 /// as in `role@server` or `role.project`. `otherwise` is an expression for the name to use if no role matches.
-fn role_of(username: &str, otherwise: &str) -> String {
+fn role_lookup_query(username: &str, otherwise: &str) -> String {
     let ends = username.match_indices(['@', '.']).map(|(at, _)| at).chain([username.len()]);
     let names: Vec<String> =
-        ends.filter_map(|end| username.get(..end)).map(text_expression).collect();
+        ends.filter_map(|end| username.get(..end)).map(hex_text_expression).collect();
     format!(
         "SELECT r.* FROM pg_catalog.unnest(ARRAY[{otherwise}, {}]) WITH ORDINALITY AS n (name, place) \
          JOIN pg_catalog.pg_roles AS r ON r.rolname::pg_catalog.text OPERATOR(pg_catalog.=) n.name ORDER BY n.place DESC LIMIT 1",
@@ -43,8 +43,8 @@ pub fn privileges_query(role: &str, main: &str) -> String {
         .replace("$faults", FAULTS)
         .replace("$true", TRUE)
         .replace("$asks_role", ASKS_ROLE)
-        .replace("$role", &role_of(role, "NULL"))
-        .replace("$main", &role_of(main, "SESSION_USER::pg_catalog.text"))
+        .replace("$role", &role_lookup_query(role, "NULL"))
+        .replace("$main", &role_lookup_query(main, "SESSION_USER::pg_catalog.text"))
 }
 
 /// Returns a query whose only value changes with the properties of a role that the catalog's fingerprint lacks.
@@ -55,7 +55,7 @@ pub fn role_fingerprint_query(role: &str) -> String {
            (SELECT concat(datdba, datacl) FROM pg_database WHERE datname = current_database()),
            (SELECT sum(hashtext(s::text)) FROM pg_db_role_setting AS s),
            (SELECT sum(hashtext(concat(oid, nspowner, nspacl))) FROM pg_namespace WHERE nspname !~ '^pg_'))",
-        role_of(role, "NULL")
+        role_lookup_query(role, "NULL")
     )
 }
 
@@ -125,7 +125,7 @@ pub(super) struct RelationAccess {
 }
 
 impl RelationAccess {
-    pub(super) fn reads(&self, column: &str) -> bool {
+    pub(super) fn can_read_column(&self, column: &str) -> bool {
         self.privileges.contains("SELECT") || self.columns.contains(column)
     }
 }
@@ -156,7 +156,7 @@ pub struct RolePrivileges {
 
 impl RolePrivileges {
     /// Returns true if an unqualified name can mean another relation for the role than for the main login.
-    pub(super) fn has_other_path(&self) -> bool {
+    pub(super) fn has_other_search_path(&self) -> bool {
         self.faults.iter().any(|fault| fault.kind == "search_path")
     }
 

@@ -9,7 +9,7 @@ use writ_model::{Catalog, ColumnMasks, MaskKind, Relation, RelationKind, Relatio
 use writ_policy::ColumnSensitivity;
 use writ_sql::NameContext;
 
-use super::quoted;
+use super::quote_identifier;
 use crate::sensitivity::{UNCLASSIFIED, holds_rows};
 
 /// The readable columns of a database's relations, sorted by schema and name. It contains only names.
@@ -56,13 +56,17 @@ impl ReadableColumns {
             !it.is_system() && (holds_rows(it.kind) || is_other)
         };
         let relations = catalog.relations().iter().filter(is_granted);
-        let mut all: Vec<_> = relations.map(|it| of_relation(catalog, masks, it)).collect();
+        let mut all: Vec<_> = relations.map(|it| readable_relation(catalog, masks, it)).collect();
         all.sort_by(|a, b| (&a.schema, &a.name).cmp(&(&b.schema, &b.name)));
         Self(all)
     }
 }
 
-fn of_relation(catalog: &Catalog, masks: &ColumnMasks, relation: &Relation) -> ReadableRelation {
+fn readable_relation(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: &Relation,
+) -> ReadableRelation {
     let names = || relation.columns.iter().map(|column| column.name.clone());
     let is_harmless_view =
         relation.kind == RelationKind::View && !view_reads_masked(catalog, masks, relation);
@@ -89,7 +93,7 @@ fn of_relation(catalog: &Catalog, masks: &ColumnMasks, relation: &Relation) -> R
 }
 
 fn view_reads_masked(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
-    let all = format!("TABLE {}.{}", quoted(&view.schema), quoted(&view.name));
+    let all = format!("TABLE {}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
     let analysis = writ_sql::analyze(&all, catalog, &NameContext::default());
     let is_masked = |read: &RelationUse| {
         let masked = masks.relation(&read.schema, &read.name);

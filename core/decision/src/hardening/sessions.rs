@@ -9,7 +9,7 @@ use writ_model::{
 };
 use writ_policy::ColumnSensitivity;
 
-use super::plan::other_rows;
+use super::plan::row_mismatch_reason;
 use super::privileges::RolePrivileges;
 
 /// The system relations with which a query can find the sessions to stop.
@@ -37,7 +37,7 @@ pub struct LimitedRoles {
 pub struct RoleVersion {
     oid: Option<u32>,
     fatal_faults: usize,
-    has_other_path: bool,
+    has_other_search_path: bool,
 }
 
 impl LimitedRoles {
@@ -47,26 +47,27 @@ impl LimitedRoles {
         let of = |it: &Arc<RolePrivileges>| RoleVersion {
             oid: it.oid,
             fatal_faults: it.faults.iter().filter(|fault| fault.is_fatal()).count(),
-            has_other_path: it.has_other_path(),
+            has_other_search_path: it.has_other_search_path(),
         };
         self.privileges.get(&kind).map(of).unwrap_or_default()
     }
 
     /// Returns the change to the role since `before` that ends its open sessions, if there is one.
     #[must_use]
-    pub fn change_since(&self, before: &Self, kind: LoginKind) -> Option<&'static str> {
+    pub fn session_ending_change(&self, before: &Self, kind: LoginKind) -> Option<&'static str> {
         let (now, earlier) = (self.version(kind), before.version(kind));
         if now.fatal_faults > earlier.fatal_faults
             || (earlier.oid.is_some() && now.oid != earlier.oid)
         {
             return Some("was dropped, or has more rights than it should");
         }
-        (earlier.has_other_path && !now.has_other_path).then_some("has a new search path")
+        (earlier.has_other_search_path && !now.has_other_search_path)
+            .then_some("has a new search path")
     }
 
     /// Returns the refusal of a statement that uses a table for which the role is not set up correctly.
     #[must_use]
-    pub fn refusal(
+    pub fn misconfiguration_denial(
         &self,
         (database, catalog): (&Database, &Catalog),
         kind: LoginKind,
@@ -75,8 +76,8 @@ impl LimitedRoles {
         let (role, privileges) = (&database.limited(kind)?.username, self.privileges.get(&kind)?);
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
-                other_rows(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
-            } else if privileges.has_other_path() && catalog.relations_named(&used.name).nth(1).is_some() {
+                row_mismatch_reason(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
+            } else if privileges.has_other_search_path() && catalog.relations_named(&used.name).nth(1).is_some() {
                 ("several schemas have this name, and the role lacks the main login's search path", "run `writ databases harden --apply`")
             } else if self.excess.contains(&(kind, used.oid)) {
                 ("the role has too many privileges on it, and the edge cannot revoke them", "revoke them")
@@ -96,7 +97,7 @@ impl LimitedRoles {
 
 /// Returns whether a principal with these masks has no `Unmasked` or `Match` right on any sensitive column.
 #[must_use]
-pub fn hides_everything(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) -> bool {
+pub fn masks_all_sensitive(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) -> bool {
     let is_masked = |ColumnSensitivity { column, .. }: &ColumnSensitivity| {
         let masked = masks.relation(&column.schema, &column.relation);
         masked.is_some_and(|masked| masked.contains_key(&column.column))
@@ -159,7 +160,7 @@ pub fn is_maintenance(facts: &StatementFacts) -> bool {
 /// Returns true for a query that stops server processes, and uses nothing but built-ins. A role can stop
 /// only its own processes, and the session that blocks others is usually the application's.
 #[must_use]
-pub fn stops_sessions(facts: &StatementFacts) -> bool {
+pub fn is_backend_stop_query(facts: &StatementFacts) -> bool {
     let stops = |name: &str| {
         matches!(
             name.trim_start_matches("pg_catalog."),

@@ -110,7 +110,12 @@ impl ApprovalSupport for PolicyGate {
             .evaluator
             .state
             .policies
-            .decide(&subject, &context, &query, &self.evaluator.sensitive().used(&query))
+            .decide(
+                &subject,
+                &context,
+                &query,
+                &self.evaluator.sensitive().used_by_statement(&query),
+            )
             .verdict
         {
             Verdict::Allow => Ok(scope.obstacles()),

@@ -126,7 +126,7 @@ impl StatementEvaluator {
         }
         let context = self.authorization.request_context(self.now);
         let subject = self.state.inputs().subject(self.authorization.actor());
-        let used = self.sensitive().used(&facts);
+        let used = self.sensitive().used_by_statement(&facts);
         self.state.policies.decide(&subject, &context, &facts, &used)
     }
 }

@@ -1,6 +1,6 @@
 //! Answers the call with which `writ policy snapshot` and `writ policy explain` read the edge's catalog.
 
-use writ_decision::hardening::text_expression;
+use writ_decision::hardening::hex_text_expression;
 use writ_decision::simulation::CatalogSnapshot;
 use writ_model::facts::WriteExtent;
 use writ_model::{Actor, StatementFacts, StatementKind};
@@ -28,5 +28,8 @@ pub(super) fn sent(actor: &Actor, state: &DatabaseState, names: &SessionNames) -
     all.all(|principal| principal.groups.iter().any(|group| group.as_str() == READERS))
         .then_some(())?;
     let snapshot = CatalogSnapshot::new(&state.catalog, &names.role, &names.search_path);
-    Some(format!("SELECT {} AS catalog", text_expression(&serde_json::to_string(&snapshot).ok()?)))
+    Some(format!(
+        "SELECT {} AS catalog",
+        hex_text_expression(&serde_json::to_string(&snapshot).ok()?)
+    ))
 }

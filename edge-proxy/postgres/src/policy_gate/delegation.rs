@@ -51,7 +51,12 @@ impl PolicyGate {
                 self.evaluator
                     .state
                     .policies
-                    .decide(&subject, &context, &facts, &self.evaluator.sensitive().used(&facts))
+                    .decide(
+                        &subject,
+                        &context,
+                        &facts,
+                        &self.evaluator.sensitive().used_by_statement(&facts)
+                    )
                     .verdict,
                 Verdict::Deny(_)
             )

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
 use writ_decision::simulation::CATALOG_CALL;
-use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, unknown};
+use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, opaque_facts};
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
@@ -34,7 +34,7 @@ impl StatementEvaluator {
         let question = self.question(&context, masks);
         let Ok(text) = std::str::from_utf8(text) else {
             let mut facts =
-                unknown(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
+                opaque_facts(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
             facts.statements = 1;
             return self.ruled(text, facts, None, &question, expected);
         };
@@ -43,7 +43,7 @@ impl StatementEvaluator {
         }
         let analysis = writ_sql::analyze(text, question.catalog, question.names);
         let mut answered = DecisionSource::default();
-        let decided = question.decide_on(text, &analysis, |facts| {
+        let decided = question.decide_analyzed(text, &analysis, |facts| {
             let (policy, from) = self.answer(&question, facts);
             answered = from;
             policy
@@ -146,7 +146,7 @@ impl StatementEvaluator {
         masks: &'a ColumnMasks,
     ) -> DecisionRequest<'a> {
         DecisionRequest {
-            asker: self.authorization.policy_context(
+            policy: self.authorization.policy_context(
                 self.state.inputs(),
                 context,
                 self.connection.label.as_ref(),
@@ -170,7 +170,7 @@ impl StatementEvaluator {
         {
             return (refusal, DecisionSource::default());
         }
-        let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;
+        let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
         // A different estimate or rolled-back row count can change the decision for the same facts.
         let of_text = rows_expected.is_some() || rows_undone.is_some();
         match self.scope.of_facts(facts).filter(|_| !of_text) {
@@ -179,9 +179,12 @@ impl StatementEvaluator {
                 DecisionSource { inputs: known.inputs.clone(), known: Some(known) },
             ),
             None => {
-                let PolicyContext { context, policies, .. } = question.asker;
+                let PolicyContext { context, policies, .. } = question.policy;
                 let asked = recorded_inputs::encoded(facts, question.sensitive, context, policies);
-                (question.ask(facts), DecisionSource { inputs: Some(asked), known: None })
+                (
+                    question.evaluate_policy(facts),
+                    DecisionSource { inputs: Some(asked), known: None },
+                )
             }
         }
     }
@@ -198,11 +201,11 @@ impl StatementEvaluator {
         let (answer, answered) = self.answer(question, &facts);
         // A deployment's guard has read the SQL, which the facts do not replace.
         let guarded = outer.filter(|_| {
-            question.asker.context.deployment().is_some()
+            question.policy.context.deployment().is_some()
                 && !matches!(answer.verdict, Verdict::Deny(_))
         });
-        let (policy, sqlstate) =
-            question.judge(&facts, guarded.map_or(answer, |it| Decision::clone(&it.policy)));
+        let (policy, sqlstate) = question
+            .apply_session_rules(&facts, guarded.map_or(answer, |it| Decision::clone(&it.policy)));
         let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
         if let Some(PostgresDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
@@ -238,15 +241,15 @@ impl StatementEvaluator {
             question.sensitive,
         );
         if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
-            let mut screen = self.screen(&decision.facts, question.asker.context.now);
-            if decision.masking.lost_costs {
+            let mut screen = self.screen(&decision.facts, question.policy.context.now);
+            if decision.masking.costs_disabled {
                 screen.get_or_insert_default().adds_costs = true;
             }
             decision.screen = screen.map(Arc::new);
             decision.masking.replaces_screened = super::screening::replaced_columns(
                 self,
                 &decision.facts,
-                question.asker.context.now,
+                question.policy.context.now,
             );
         }
         decision.inputs = inputs;
@@ -269,7 +272,7 @@ impl StatementEvaluator {
         let context = self.authorization.request_context(self.now);
         let question = self.question(&context, masks);
         let analysis = writ_sql::analyze(&text, question.catalog, question.names);
-        question.ask(analysis.facts()).verdict != Verdict::Allow
+        question.evaluate_policy(analysis.facts()).verdict != Verdict::Allow
     }
 
     /// Refuses a statement because the masks could not be evaluated (C5).
@@ -310,9 +313,9 @@ fn is_built_from(known: &PostgresDecision, decided: &DecisionOutcome, masks: &Co
         rewritten: None,
         masking,
         qualified: _,
-        written_back,
-        asks_constraints,
-        tries,
+        mask_write_backs: written_back,
+        may_leak_via_constraint: asks_constraints,
+        guess_count: tries,
         frees_keys,
     } = decided
     else {

@@ -49,7 +49,7 @@ impl SessionLocalCatalog {
         };
         let has_more =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
-        let carried = state.known.carried(shared, &catalog);
+        let carried = state.known.follow_renames(shared, &catalog);
         let known = carried.as_ref().unwrap_or(&state.known);
         let list = sensitive_columns(&catalog, known, is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known));

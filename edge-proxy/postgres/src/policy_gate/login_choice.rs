@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_decision::DecisionRequest;
-use writ_decision::hardening::{hides_everything, is_maintenance, needs_main_login};
+use writ_decision::hardening::{is_maintenance, masks_all_sensitive, needs_main_login};
 use writ_model::config::LoginKind;
 use writ_model::facts::{DdlFacts, WriteExtent};
 use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
@@ -58,7 +58,10 @@ impl StatementEvaluator {
     fn sees_sensitive_values(&self) -> bool {
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
         let scope = self.state.scope(key, &self.authorization, self.now);
-        scope.masks.as_deref().is_ok_and(|masks| !hides_everything(masks, self.state.sensitive()))
+        scope
+            .masks
+            .as_deref()
+            .is_ok_and(|masks| !masks_all_sensitive(masks, self.state.sensitive()))
     }
 
     /// Asks policy about creating, altering and dropping a table in each schema.
@@ -94,7 +97,8 @@ impl StatementEvaluator {
                         defined,
                         ..StatementFacts::default()
                     };
-                    question.judge(&facts, question.ask(&facts)).0.verdict == Verdict::Allow
+                    question.apply_session_rules(&facts, question.evaluate_policy(&facts)).0.verdict
+                        == Verdict::Allow
                 },
             )
         })
@@ -106,11 +110,15 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,
     ) -> Option<Decision> {
-        let denial =
-            self.state.roles.refusal((&self.state.database, self.catalog()), self.login, facts);
+        let denial = self.state.roles.misconfiguration_denial(
+            (&self.state.database, self.catalog()),
+            self.login,
+            facts,
+        );
         let moves = || {
             is_maintenance(facts)
-                || (needs_main_login(facts) && question.ask(facts).verdict != Verdict::Allow)
+                || (needs_main_login(facts)
+                    && question.evaluate_policy(facts).verdict != Verdict::Allow)
         };
         let denial = denial.filter(|_| !moves())?;
         Some(writ_decision::refusal(ROLE_RULE, denial, self.state.config.epoch))

@@ -38,7 +38,7 @@ use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
 use writ_decision::simulation::CATALOG_CALL;
-use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
+use writ_decision::{DecisionOutcome, SensitiveColumns, opaque_facts};
 pub use writ_decision::{hardening, override_bindings, sensitivity};
 use writ_enforcement::{
     Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate,
@@ -395,7 +395,7 @@ impl Gate for PolicyGate {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision =
             writ_decision::refusal("protocol", denial, self.evaluator.state.config.epoch);
-        let facts = unknown(OpaqueReason::Limit(what.to_owned()));
+        let facts = opaque_facts(OpaqueReason::Limit(what.to_owned()));
         Arc::new(
             self.evaluator.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)),
         )

@@ -67,7 +67,7 @@ impl PolicyGate {
             return Ok(());
         }
         if let Some(change) =
-            state.roles.change_since(&self.evaluator.state.roles, self.evaluator.login)
+            state.roles.session_ending_change(&self.evaluator.state.roles, self.evaluator.login)
         {
             return Err(format!("the {} {change}", self.evaluator.login.as_str()));
         }

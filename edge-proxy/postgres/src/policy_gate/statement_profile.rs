@@ -28,7 +28,13 @@ pub(super) fn decision(
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
     } = decided;
-    let DecisionOutcome { written_back, asks_constraints, tries, frees_keys, .. } = decided;
+    let DecisionOutcome {
+        mask_write_backs: written_back,
+        may_leak_via_constraint: asks_constraints,
+        guess_count: tries,
+        frees_keys,
+        ..
+    } = decided;
 
     let mut profile = StatementProfile {
         text: TextValue::Redacted,

@@ -454,7 +454,8 @@ impl DatabaseHandle {
         let known = KnownColumns::new(&configured, &view.findings);
         // A renamed table keeps its classification until it is sampled again.
         let mut classified = self.classified.lock();
-        let renamed = classified.as_ref().and_then(|before| known.renamed(before, &view.catalog));
+        let renamed =
+            classified.as_ref().and_then(|before| known.copy_to_renamed(before, &view.catalog));
         let known = renamed.unwrap_or(known);
         if view.is_classified {
             *classified = Some(Arc::clone(&view.catalog));

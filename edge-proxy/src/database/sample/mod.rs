@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use parking_lot::Mutex;
 use writ_edge_postgres::policy_gate::sensitivity::{
-    SURE_PERCENT, UNCLASSIFIED, can_be_personal, is_sure,
+    SURE_PERCENT, UNCLASSIFIED, can_be_personal, is_conclusive,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
@@ -150,7 +150,7 @@ impl TableFindings {
 /// equivalent one would also invalidate cached decisions needlessly.
 fn stands(known: &ColumnClassification, now: &ColumnClassification, settled: bool) -> bool {
     match (&known.tag, &now.tag) {
-        (None, None) => is_sure(known) == is_sure(now),
+        (None, None) => is_conclusive(known) == is_conclusive(now),
         (None, Some(_)) => false,
         (Some(_), None) => settled || known.confidence_percent >= SURE_PERCENT,
         (Some(tag), Some(other)) => tag == other || tag.as_str() != UNCLASSIFIED,

@@ -69,7 +69,7 @@ impl DatabaseState {
         catalog: Arc<Catalog>,
         known: KnownColumns,
     ) -> Self {
-        let known = known.over_partitions(&catalog);
+        let known = known.extend_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         let sensitive = sensitive.with_untrusted(&catalog, &known);
         Self {
@@ -90,7 +90,7 @@ impl DatabaseState {
     /// if none of their inputs changed (E5).
     #[must_use]
     pub fn after(mut self, before: &Self, at: Timestamp) -> Self {
-        self.former = RecentRenames::after(before.contents(), &self.catalog, at);
+        self.former = RecentRenames::from_catalog_change(before.contents(), &self.catalog, at);
         let is_same = Arc::ptr_eq(&self.catalog, &before.catalog);
         self.defined_at = if is_same { before.defined_at } else { at };
         if self.known == before.known {
@@ -172,7 +172,7 @@ impl DatabaseState {
             catalog: &self.catalog,
             known: &self.known,
             sensitive: &self.sensitive,
-            former: &self.former,
+            renames: &self.former,
         }
     }
 
@@ -187,8 +187,13 @@ impl DatabaseState {
     ) -> Result<ColumnMasks, Denial> {
         let (subject, context) =
             (self.inputs().subject(authorization.actor()), authorization.request_context(now));
-        let mut masks =
-            writ_decision::masks(&self.policies, &subject, &context, sensitive, catalog)?;
+        let mut masks = writ_decision::masks_for_principal(
+            &self.policies,
+            &subject,
+            &context,
+            sensitive,
+            catalog,
+        )?;
         if login != LoginKind::Main {
             masks.restrict();
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::hardening::{is_maintenance, needs_main_login, stops_sessions};
+use writ_decision::hardening::{is_backend_stop_query, is_maintenance, needs_main_login};
 use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
@@ -160,7 +160,7 @@ fn from_writer<G: Gate>(
                 (has_place(facts) || (is_open && !leaves_no_work(facts)))
                     && !session.gate.approved_ahead().is_empty()
             };
-            let stops = stops_sessions(facts) && decision.stops.is_none();
+            let stops = is_backend_stop_query(facts) && decision.stops.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
@@ -242,7 +242,7 @@ fn from_main_login<G: Gate>(
     let is_allowed = *verdict == Verdict::Allow;
     if (is_allowed
         && ((is_control(facts) && !shows_setting(decision))
-            || stops_sessions(facts)
+            || is_backend_stop_query(facts)
             || is_lone_maintenance(&session.protocol.replies, decision)))
         || (is_held && stage == RouteStage::Execute)
     {

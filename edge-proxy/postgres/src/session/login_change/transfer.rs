@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use writ_decision::hardening::text_expression;
+use writ_decision::hardening::hex_text_expression;
 use writ_enforcement::EndReason;
 use writ_model::sqlstate;
 
@@ -60,7 +60,7 @@ pub(super) fn is_carried(name: &str) -> bool {
 
 /// Returns a query with one row for each of the client's settings, in hexadecimal digits.
 fn read_settings(login: &LimitedSession) -> String {
-    let names: Vec<String> = login.settings.iter().map(|name| text_expression(name)).collect();
+    let names: Vec<String> = login.settings.iter().map(|name| hex_text_expression(name)).collect();
     format!(
         "SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name, true), 'UTF8'), 'hex') \
          FROM pg_catalog.unnest(ARRAY[{}]::pg_catalog.text[]) WITH ORDINALITY AS s (name, place) ORDER BY place",
@@ -82,7 +82,7 @@ fn values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
 
 fn set(name: &str, digits: &str) -> String {
     let (name, value) = (
-        text_expression(name),
+        hex_text_expression(name),
         format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
     );
     format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")

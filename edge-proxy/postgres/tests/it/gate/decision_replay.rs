@@ -6,7 +6,7 @@ use writ_audit::{
     RecordBody, RecordHeader, RecordedFacts, SessionProfile, StatementEffect, encode_facts,
     encode_intent,
 };
-use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
+use writ_decision::{PolicyContext, SessionRules, connect, masks_for_principal, role_of};
 use writ_edge_postgres::PostgresDecision;
 use writ_edge_testkit::gates::*;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
@@ -96,7 +96,8 @@ fn again(
     let (used, found) = (Vec::from_iter(used), facts.to_statement_facts().expect("known"));
     let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };
     let decision = asker.decide(&found, &used, &intent.session.database_role);
-    let masks = masks(&state.policies, &subject, &context, &used, &Catalog::default());
+    let masks =
+        masks_for_principal(&state.policies, &subject, &context, &used, &Catalog::default());
     let is_masked = reads_masked(&found, &masks.expect("masks"));
     let kind = match decision.verdict {
         Verdict::Allow if is_masked => DecisionKind::Mask,

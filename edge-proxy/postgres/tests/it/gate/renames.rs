@@ -48,9 +48,9 @@ fn a_renamed_table_is_known_as_it_was_until_it_is_looked_at() {
     let now = Catalog::new(150_000, vec![table(1, "b", &columns)], vec![]);
     let known = KnownColumns::new(&[], &[classified("a", "pay", Some("pii.pay"))]);
     assert_eq!(tagged(&now, &known), [""; 0], "control: nobody knows of `b`");
-    assert_eq!(tagged(&now, &known.renamed(&before, &now).expect("renamed")), ["b.pay"]);
+    assert_eq!(tagged(&now, &known.copy_to_renamed(&before, &now).expect("renamed")), ["b.pay"]);
     let looked = KnownColumns::new(&[], &[classified("b", "pay", None)]);
-    assert!(looked.renamed(&before, &now).is_none(), "the newer word counts");
+    assert!(looked.copy_to_renamed(&before, &now).is_none(), "the newer word counts");
 }
 
 #[test]
@@ -78,13 +78,13 @@ fn what_is_known_goes_with_a_column_and_not_with_its_name() {
             classified("orders", "note", None),
         ],
     );
-    assert!(known.carried(&before, &before).is_none());
+    assert!(known.follow_renames(&before, &before).is_none());
     for (now, place) in [
         (of("orders", "customers", "ssn", "note"), "orders.ssn"),
         (of("customers", "orders", "note", "ssn"), "customers.note"),
         (of("others", "orders", "ssn", "note"), "others.ssn"),
     ] {
-        let carried = known.carried(&before, &now).expect("names changed");
+        let carried = known.follow_renames(&before, &now).expect("names changed");
         assert_eq!(tagged(&now, &carried), [place]);
         assert_ne!(tagged(&now, &known), [place], "control: by names alone");
     }

@@ -89,7 +89,7 @@ impl World {
     }
 
     fn script(&self) -> String {
-        self.with_plan(LoginKind::Restricted, ROLE, |plan| RolePlan::script(&[plan]))
+        self.with_plan(LoginKind::Restricted, ROLE, |plan| RolePlan::setup_script(&[plan]))
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
