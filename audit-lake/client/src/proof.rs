@@ -99,7 +99,7 @@ impl LakeReader {
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
-        let mut tree = MerkleTree::proving([index].into());
+        let mut tree = MerkleTree::with_proofs_for([index].into());
         let misaligned = || column_error("proof");
         for (_, level, root) in removed.subtrees() {
             tree.push(level, root).ok_or_else(misaligned)?;
@@ -123,7 +123,7 @@ impl LakeReader {
                 leaves.iter().try_for_each(|leaf| tree.push(0, *leaf)).ok_or_else(misaligned)?;
             }
         }
-        Ok(tree.proofs().pop().ok_or_else(misaligned)?.path)
+        Ok(tree.into_proofs().pop().ok_or_else(misaligned)?.path)
     }
 
     async fn fetch_leaf_hashes(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {

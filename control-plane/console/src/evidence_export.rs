@@ -109,7 +109,7 @@ impl EvidenceExport {
     /// Starts an export as `user`. It replaces the session's previous export.
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
         let (host, port, login) = user.lake_login().await?;
-        let (console, started_at) = (Arc::clone(&user.console), Moment::at(user.now()));
+        let (console, started_at) = (Arc::clone(&user.console), Moment::from_micros(user.now()));
         let url =
             lake_url((host, port), &user.principal.id, &login.token, &console.settings.ca_file);
         let to = match options.to {
@@ -126,8 +126,8 @@ impl EvidenceExport {
         let name = format!(
             "writ-{}-{}-to-{}",
             options.framework,
-            options.from.day().short(),
-            to.day().short()
+            options.from.start_of_day().short(),
+            to.start_of_day().short()
         );
         let (sender, outcome) = watch::channel(None);
         let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
@@ -166,7 +166,7 @@ async fn latest_reported_time(
         sql_timestamp(now.micros() - READINGS_WITHIN_MICROS)
     );
     let last = user.lake_session().await?.query_row(query).await?.and_then(|row| row.time("last"));
-    Ok(last.map(Moment::at).filter(|last| from < *last && *last < now).unwrap_or(now))
+    Ok(last.map(Moment::from_micros).filter(|last| from < *last && *last < now).unwrap_or(now))
 }
 
 fn lake_url((host, port): (&str, u16), user: &str, token: &str, ca_file: &Path) -> Option<String> {

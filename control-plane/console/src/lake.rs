@@ -31,7 +31,7 @@ pub(crate) fn sql_literal(text: &str) -> String {
 
 /// Returns an SQL literal for a time in microseconds since the Unix epoch.
 pub(crate) fn sql_timestamp(micros: i64) -> String {
-    format!("'{}'", writ_evidence::Moment::at(micros))
+    format!("'{}'", writ_evidence::Moment::from_micros(micros))
 }
 
 /// A row of a query's result. NULL reads as empty text or 0.

@@ -42,35 +42,35 @@ impl PackFiles for Directory {
 }
 
 /// Generates the same records on every call, one session at a time.
-fn records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
-    let mut lake = Lake::begin("2026-04-01");
+fn generate_records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
+    let mut lake = Lake::starting_on("2026-04-01");
     // Edges store SQL text separately from the hashed record.
     lake.apart = true;
     for session in 0..count / (2 * AT_ONCE) {
-        lake.opened(&format!("session-{session}"), "user:dana", true);
+        lake.open_session(&format!("session-{session}"), "user:dana", true);
         for at in 0..AT_ONCE {
-            lake.ran(intent(&format!("statement-{session}-{at}"), "user:dana"), at);
+            lake.run_statement(intent(&format!("statement-{session}-{at}"), "user:dana"), at);
         }
         take(&mut lake);
         lake.records.clear();
     }
     // A pack that ends before its period fails early, which would distort the timing.
-    lake.go_on("2026-07-01T02:00");
+    lake.advance_to("2026-07-01T02:00");
     lake
 }
 
 /// Returns this process's peak memory use, as reported by Linux.
-fn memory() -> String {
+fn peak_memory() -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
     line.unwrap_or("VmHWM: unknown").split_whitespace().skip(1).collect::<Vec<_>>().join(" ")
 }
 
-fn write(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
-    let mut lake = records(count, |_| {});
-    let last = lake.seal();
+fn write_pack(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
+    let mut lake = generate_records(count, |_| {});
+    let last = lake.sign_checkpoint();
     let seals = CheckpointRange { first: None, last, key: Some(lake.key.public()) };
-    let setup = lake::setup(false);
+    let setup = lake::export_options(false);
     let create = |name: &str| {
         let path = directory.join(name);
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -79,7 +79,7 @@ fn write(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
     let begun = Instant::now();
     let mut pack = PackWriter::new(&setup, &seals, [].into(), Box::new(create))?;
     let mut failure = None;
-    records(count, |lake| {
+    generate_records(count, |lake| {
         for record in lake.records.drain(..) {
             failure = failure.take().or_else(|| pack.push(record).err());
         }
@@ -90,7 +90,7 @@ fn write(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
         "written in {:?}, {} statements, {}",
         begun.elapsed(),
         evidence.tables.statements.len(),
-        memory()
+        peak_memory()
     );
     Ok(())
 }
@@ -102,11 +102,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let directory = PathBuf::from(directory);
     if !directory.exists() {
-        write(&directory, count.parse()?)?;
+        write_pack(&directory, count.parse()?)?;
     }
     let begun = Instant::now();
     let trusted = TrustRoots { version: VERSION, ..TrustRoots::default() };
     let findings = verify(&Directory(directory), &trusted)?.findings;
-    println!("checked in {:?}, {} findings, {}", begun.elapsed(), findings.len(), memory());
+    println!("checked in {:?}, {} findings, {}", begun.elapsed(), findings.len(), peak_memory());
     Ok(())
 }

@@ -43,7 +43,7 @@ pub enum AnchorError {
 impl Anchor {
     /// Creates the anchor for a checkpoint signed with `key`.
     #[must_use]
-    pub fn of(checkpoint: &Checkpoint, key: &KeyId) -> Self {
+    pub fn from_checkpoint(checkpoint: &Checkpoint, key: &KeyId) -> Self {
         Self {
             lake: checkpoint.lake.clone(),
             checkpoint: checkpoint.number,
@@ -53,7 +53,7 @@ impl Anchor {
         }
     }
 
-    fn words(&self) -> String {
+    fn format_fields(&self) -> String {
         let Self { lake, checkpoint, records, root, key } = self;
         format!(
             "{BEGINS} lake={lake} checkpoint={checkpoint} records={records} root={root} key={key}"
@@ -61,7 +61,7 @@ impl Anchor {
     }
 }
 
-fn check(words: &str) -> String {
+fn checksum(words: &str) -> String {
     let mut digits = hex::encode(Sha256::digest(words));
     digits.truncate(CHECK_DIGITS);
     digits
@@ -69,8 +69,8 @@ fn check(words: &str) -> String {
 
 impl fmt::Display for Anchor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = self.words();
-        write!(f, "{words} check={}", check(&words))
+        let words = self.format_fields();
+        write!(f, "{words} check={}", checksum(&words))
     }
 }
 
@@ -86,7 +86,7 @@ impl FromStr for Anchor {
             let mut parts = words.split(' ').filter_map(|word| word.split_once('='));
             parts.find(|(known, _)| *known == name).map(|(_, value)| value)
         };
-        let anchor = (check(words) == its).then(|| {
+        let anchor = (checksum(words) == its).then(|| {
             Some(Self {
                 lake: part("lake")?.to_owned(),
                 checkpoint: part("checkpoint")?.parse().ok()?,
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_that_was_copied_wrong_is_told() {
+    fn anchor_line_round_trips_and_its_checksum_detects_copy_errors() {
         let anchor = Anchor {
             lake: "writ-01".to_owned(),
             checkpoint: 42,

@@ -95,51 +95,51 @@ pub enum IntegrityError {
 impl CheckpointRange {
     /// Returns the index from which every record is in the pack.
     #[must_use]
-    pub fn begin(&self) -> u64 {
+    pub fn start_index(&self) -> u64 {
         self.first.as_ref().map_or(0, |first| first.content.tree_size)
     }
 
     /// Returns the index after the last record.
     #[must_use]
-    pub fn end(&self) -> u64 {
+    pub fn end_index(&self) -> u64 {
         self.last.content.tree_size
     }
 
     /// Compares the computed roots and stream counts with the checkpoints.
-    pub(crate) fn doubts(
+    pub(crate) fn integrity_errors(
         &self,
         roots: &BTreeMap<u64, MerkleHash>,
         found: u64,
         streams: &BTreeMap<String, StreamCount>,
         period: &PeriodSettings,
     ) -> Vec<IntegrityError> {
-        let mut doubts = self.period(period);
+        let mut doubts = self.check_period_enclosed(period);
         for SignedCheckpoint { content, .. } in self.first.iter().chain([&self.last]) {
             let (checkpoint, records) = (content.number, content.tree_size);
             if records > 0 && roots.get(&records) != Some(&content.root) {
                 doubts.push(IntegrityError::Root { checkpoint, records });
             }
         }
-        if found != self.end() {
-            let (checkpoint, signed) = (self.last.content.number, self.end());
+        if found != self.end_index() {
+            let (checkpoint, signed) = (self.last.content.number, self.end_index());
             doubts.insert(0, IntegrityError::Size { checkpoint, signed, found });
         }
-        doubts.extend(self.key.into_iter().flat_map(|key| self.signatures(&[key])));
+        doubts.extend(self.key.into_iter().flat_map(|key| self.check_signatures(&[key])));
         if let Some(first) = &self.first
             && first.content.lake != self.last.content.lake
         {
             let lakes = (first.content.lake.clone(), self.last.content.lake.clone());
             doubts.push(IntegrityError::Lakes(lakes.0, lakes.1));
         }
-        doubts.extend(self.streams(streams));
+        doubts.extend(self.check_stream_counts(streams));
         doubts
     }
 
     /// Checks that the checkpoints enclose the period.
-    fn period(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
+    fn check_period_enclosed(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
         let (begins, ends) = (period.period_start, period.period_end);
         let first = self.first.as_ref().map(|first| Moment::from(first.content.at));
-        let late = first.filter(|at| at.plus(BEFORE_US) > begins);
+        let late = first.filter(|at| at.plus_micros(BEFORE_US) > begins);
         let late = late.map(|checkpoint| IntegrityError::Begin { checkpoint, begins });
         let last = Moment::from(self.last.content.at);
         let early = (last < ends).then_some(IntegrityError::End { checkpoint: last, ends });
@@ -148,7 +148,7 @@ impl CheckpointRange {
 
     /// Returns an error for each checkpoint that none of `keys` signed.
     #[must_use]
-    pub fn signatures(&self, keys: &[PublicKey]) -> Vec<IntegrityError> {
+    pub fn check_signatures(&self, keys: &[PublicKey]) -> Vec<IntegrityError> {
         let all = self.first.iter().chain([&self.last]);
         let wrong = |signed: &SignedCheckpoint| {
             let checkpoint = signed.content.number;
@@ -157,7 +157,7 @@ impl CheckpointRange {
         all.filter_map(wrong).collect()
     }
 
-    fn streams(&self, found: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {
+    fn check_stream_counts(&self, found: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {
         let before = |source: &str| {
             let heads = self.first.iter().flat_map(|first| &first.content.heads);
             heads.filter(|head| head.source == source).map(|head| head.seq).next().unwrap_or(0)
@@ -166,7 +166,7 @@ impl CheckpointRange {
             let signed = head.seq.saturating_sub(before(&head.source));
             let count = found.get(&head.source).copied().unwrap_or_default();
             let is_whole = count.records == signed
-                && (signed == 0 || (count.goes_on && count.last_seq == head.seq));
+                && (signed == 0 || (count.is_contiguous && count.last_seq == head.seq));
             let source_name = head.source.clone();
             (!is_whole).then_some(IntegrityError::Stream {
                 source_name,

@@ -27,22 +27,28 @@ struct DetailCollector<'i> {
 }
 
 /// Returns the detail of each of `items`, keyed by item.
-pub(crate) fn resolve(
+pub(crate) fn collect_item_details(
     tables: &PopulationTables,
     check: &TestDefinition,
     items: &BTreeSet<String>,
 ) -> BTreeMap<String, ItemDetail> {
     let mut collector = DetailCollector { items, details: BTreeMap::new() };
     if !items.is_empty() {
-        collector.add_activity(tables, check.population);
-        collector.add_administration(tables, check.population);
-        collector.add_state(tables, check);
+        collector.add_activity_details(tables, check.population);
+        collector.add_admin_details(tables, check.population);
+        collector.add_state_details(tables, check);
     }
     collector.details
 }
 
 impl DetailCollector<'_> {
-    fn add(&mut self, item: &str, time: Moment, user: &str, object: impl FnOnce() -> String) {
+    fn add_detail(
+        &mut self,
+        item: &str,
+        time: Moment,
+        user: &str,
+        object: impl FnOnce() -> String,
+    ) {
         if !self.items.contains(item) {
             return;
         }
@@ -53,45 +59,47 @@ impl DetailCollector<'_> {
         }
     }
 
-    fn add_activity(&mut self, tables: &PopulationTables, population: &str) {
+    fn add_activity_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "statements" => tables.statements.iter().for_each(|row| {
                 let (id, user) = (&row.statement_id, row.actor_user.as_deref().unwrap_or_default());
-                self.add(id, row.time, user, || {
+                self.add_detail(id, row.time, user, || {
                     format!("Database {}: {} (statement {id})", row.database, row.statement_kinds)
                 });
             }),
             "sessions" => tables.sessions.iter().for_each(|row| {
-                self.add(&row.session_id, row.time, &row.actor_user, || {
+                self.add_detail(&row.session_id, row.time, &row.actor_user, || {
                     format!("Database {} (session {})", row.database, row.session_id)
                 });
             }),
             "access" => {
-                let unmasked = tables.access.iter().filter(|row| checks::seen_in_clear(row));
+                let unmasked = tables.access.iter().filter(|row| checks::is_unmasked_read(row));
                 for row in unmasked.filter(|row| &*row.operation == "read") {
                     let column =
                         format!("{}.{}.{}", row.database, row.relation_name, row.column_name);
                     let item = format!("{} {column}", row.actor_user);
-                    self.add(&item, row.time, &row.actor_user, || format!("Column {column}"));
+                    self.add_detail(&item, row.time, &row.actor_user, || {
+                        format!("Column {column}")
+                    });
                 }
             }
             "connections_refused" => tables.connections_refused.iter().for_each(|row| {
-                self.add(&row.claimed_user, row.time, &row.claimed_user, || {
+                self.add_detail(&row.claimed_user, row.time, &row.claimed_user, || {
                     format!("Database {}, from {}", row.database, row.client_address)
                 });
             }),
             "record_reads" => tables.record_reads.iter().for_each(|row| {
-                self.add(&row.reader, row.time, &row.reader, || "Audit log".to_owned());
+                self.add_detail(&row.reader, row.time, &row.reader, || "Audit log".to_owned());
             }),
             _ => {}
         }
     }
 
-    fn add_administration(&mut self, tables: &PopulationTables, population: &str) {
+    fn add_admin_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "approvals" => tables.approvals.iter().for_each(|row| {
                 let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
-                self.add(&row.approval_id, row.time, &row.actor_user, || {
+                self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
                     let approvers = approvers.unwrap_or("nobody");
                     format!("Request {}, approved by {approvers}", row.approval_id)
                 });
@@ -102,53 +110,61 @@ impl DetailCollector<'_> {
                 for row in &tables.approval_uses {
                     let (id, session) = (&*row.approval_id, &row.session_id);
                     let user = requesters.get(id).copied().unwrap_or_default();
-                    self.add(&format!("{id} {session}"), row.used_at, user, || {
+                    self.add_detail(&format!("{id} {session}"), row.used_at, user, || {
                         format!("Statement run under request {id} (session {session})")
                     });
                 }
             }
             "account_changes" => tables.account_changes.iter().for_each(|row| {
-                self.add(&row.event_seq.to_string(), row.time, &row.actor, || {
+                self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
                     if &*row.kind == checks::EMERGENCY_ACCESS {
-                        return format!("Group {}, {}", row.after, review(tables, &row.after));
+                        return format!(
+                            "Group {}, {}",
+                            row.after,
+                            describe_emergency_review(tables, &row.after)
+                        );
                     }
                     format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
                 });
             }),
             "rule_changes" => tables.rule_changes.iter().for_each(|row| {
-                self.add(&row.event_seq.to_string(), row.time, &row.actor, || {
+                self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
                     format!("Configuration ({}): {}", row.kind.replace('_', " "), row.summary)
                 });
             }),
             "refused_commands" => tables.refused_commands.iter().for_each(|row| {
                 let item = format!("{} {}", row.actor, row.command);
-                self.add(&item, row.time, &row.actor, || format!("Command: {}", row.command));
+                self.add_detail(&item, row.time, &row.actor, || {
+                    format!("Command: {}", row.command)
+                });
             }),
             _ => {}
         }
     }
 
-    fn add_state(&mut self, tables: &PopulationTables, check: &TestDefinition) {
+    fn add_state_details(&mut self, tables: &PopulationTables, check: &TestDefinition) {
         let (start, end) = (tables.settings.period_start, tables.settings.period_end);
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {
                 let left_at = row.left_at.filter(|_| checks::OF_LEAVERS.contains(&check.id));
-                let object = || account_state(check.id, row);
-                self.add(&row.principal, left_at.unwrap_or(end), &row.principal, object);
+                let object = || describe_account_state(check.id, row);
+                self.add_detail(&row.principal, left_at.unwrap_or(end), &row.principal, object);
             }),
             "streams" => tables.streams.iter().for_each(|row| {
-                self.add(&row.source, end, "System", || format!("Audit log of {}", row.source));
+                self.add_detail(&row.source, end, "System", || {
+                    format!("Audit log of {}", row.source)
+                });
             }),
             "server_sessions" => tables.server_sessions.iter().for_each(|row| {
                 let day = row.day.parse().map_or(start, |day: Moment| day.max(start));
-                self.add(&checks::place_of(row), day, "", || {
+                self.add_detail(&checks::database_day_label(row), day, "", || {
                     format!("Database {}; see its server log for that day", row.database)
                 });
             }),
             "server_roles" => tables.server_roles.iter().for_each(|row| {
                 let item = format!("{} {}", row.database, row.role);
                 let object = || format!("Login role on database {}", row.database);
-                self.add(&item, end, &row.role, object);
+                self.add_detail(&item, end, &row.role, object);
             }),
             _ => {}
         }
@@ -156,7 +172,7 @@ impl DetailCollector<'_> {
 }
 
 /// Describes the review of emergency access. `change` ends with the id of its request.
-fn review(tables: &PopulationTables, change: &str) -> String {
+fn describe_emergency_review(tables: &PopulationTables, change: &str) -> String {
     let request =
         tables.approvals.iter().find(|row| change.ends_with(&format!(" {}", row.approval_id)));
     match request.map(|row| (&*row.status, row.approved_by.as_deref())) {
@@ -166,7 +182,7 @@ fn review(tables: &PopulationTables, change: &str) -> String {
     }
 }
 
-fn account_state(test: &str, account: &AccountRow) -> String {
+fn describe_account_state(test: &str, account: &AccountRow) -> String {
     match test {
         "leaver-disabled" => match account.disabled_at {
             Some(at) => format!("Account not disabled until {}", at.short()),

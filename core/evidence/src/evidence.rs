@@ -18,7 +18,7 @@ use crate::moment::Moment;
 use crate::options::ExportOptions;
 use crate::pack::ManifestEntry;
 use crate::redaction::RedactedKind;
-use crate::tables::{PopulationTables, SHAPES, ServerDay, load_sql};
+use crate::tables::{PopulationTables, SHAPES, ServerDay, duckdb_load_sql};
 use crate::{fedramp, oscal, report};
 
 /// The file with machine-readable results.
@@ -79,7 +79,8 @@ impl TestResult {
             _ if found.cases == 0 => TestStatus::NotTested,
             _ => TestStatus::NoExceptions,
         };
-        let details = details::resolve(tables, check, &found.items).into_values().collect();
+        let details =
+            details::collect_item_details(tables, check, &found.items).into_values().collect();
         let TestDefinition { id, kind, title, population, .. } = *check;
         Self {
             id,
@@ -95,7 +96,7 @@ impl TestResult {
 }
 
 /// Joins the first few names with commas.
-fn first_names(names: &BTreeSet<String>) -> String {
+fn join_first_few(names: &BTreeSet<String>) -> String {
     let first: Vec<&str> = names.iter().take(GAP_NAMES_MAX).map(String::as_str).collect();
     first.join(", ") + if names.len() > GAP_NAMES_MAX { ", …" } else { "" }
 }
@@ -117,20 +118,20 @@ pub struct SkippedTest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionTotals {
     /// Connections that the databases counted.
-    pub counted: u64,
+    pub counted_by_server: u64,
     /// Connections that Writ opened.
-    pub through: u64,
+    pub opened_by_edges: u64,
     /// Connections attributed to Writ that started during a counter reading and may have been direct.
-    pub unsure: u64,
+    pub unreconciled: u64,
 }
 
 /// Everything that a pack reports.
 #[derive(Debug)]
 pub struct Evidence {
     /// The export options.
-    pub setup: ExportOptions,
+    pub options: ExportOptions,
     /// The signed checkpoints that enclose the period.
-    pub seals: CheckpointRange,
+    pub checkpoints: CheckpointRange,
     /// The populations.
     pub tables: PopulationTables,
     /// The results of the tests that ran.
@@ -138,13 +139,13 @@ pub struct Evidence {
     /// Daily results, computed for FedRAMP only.
     pub days: Vec<DailyResult>,
     /// The tests that could not be run.
-    pub not_shown: Vec<SkippedTest>,
+    pub skipped_tests: Vec<SkippedTest>,
     /// Mismatches between the records and the checkpoints. The pack is reliable only if this is empty.
-    pub doubts: Vec<IntegrityError>,
+    pub integrity_errors: Vec<IntegrityError>,
     /// Record counts by level of redaction.
     pub counts: RecordCounts,
     /// The number of redacted records of each kind.
-    pub unproven: BTreeMap<RedactedKind, usize>,
+    pub redacted_counts: BTreeMap<RedactedKind, usize>,
     /// People on the termination list who have no account.
     pub unknown_leavers: Vec<String>,
     pub(crate) first_record: Option<Moment>,
@@ -175,7 +176,7 @@ impl Evidence {
             roots,
             size,
             counts,
-            unproven,
+            redacted_counts: unproven,
             unknown_leavers,
             first_record,
             events_missing,
@@ -183,9 +184,12 @@ impl Evidence {
         } = folded;
         let can_run =
             |check: &&TestDefinition| setup.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
-        let doubts = seals.doubts(&roots, size, &streams, &setup.settings);
+        let doubts = seals.integrity_errors(&roots, size, &streams, &setup.settings);
         let is_reconciled = uncounted_databases.is_empty()
-            && tables.server_sessions.iter().all(|row| checks::is_told(row) && row.unsure == 0);
+            && tables
+                .server_sessions
+                .iter()
+                .all(|row| checks::is_reconcilable(row) && row.unsure == 0);
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
             TestResult::new(check, &tables, has_evidence && doubts.is_empty())
@@ -193,7 +197,7 @@ impl Evidence {
         let results = CHECKS
             .iter()
             .filter(can_run)
-            .filter(|it| checks::sessions::applies(it, setup.framework))
+            .filter(|it| checks::sessions::applies_to_framework(it, setup.framework))
             .map(outcome)
             .collect();
         let not_shown = CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
@@ -204,15 +208,15 @@ impl Evidence {
         });
         let not_shown = not_shown.collect();
         Self {
-            setup,
-            seals,
+            options: setup,
+            checkpoints: seals,
             tables,
             results,
             days,
-            not_shown,
-            doubts,
+            skipped_tests: not_shown,
+            integrity_errors: doubts,
             counts,
-            unproven,
+            redacted_counts: unproven,
             unknown_leavers,
             first_record,
             events_missing,
@@ -228,46 +232,46 @@ impl Evidence {
     }
 
     /// Returns the results of one kind of test.
-    pub(crate) fn of_kind(&self, kind: TestKind) -> impl Iterator<Item = &TestResult> {
+    pub(crate) fn results_of_kind(&self, kind: TestKind) -> impl Iterator<Item = &TestResult> {
         self.results.iter().filter(move |outcome| outcome.kind == kind)
     }
 
     /// Returns the total number of exceptions in control tests.
     #[must_use]
-    pub fn exceptions(&self) -> usize {
-        self.of_kind(TestKind::Exception).map(|outcome| outcome.found.items.len()).sum()
+    pub fn exception_count(&self) -> usize {
+        self.results_of_kind(TestKind::Exception).map(|outcome| outcome.found.items.len()).sum()
     }
 
     /// Returns the connection totals, or `None` if no day could be reconciled.
     #[must_use]
-    pub fn around(&self) -> Option<ConnectionTotals> {
-        let told = self.tables.server_sessions.iter().filter(|row| checks::is_told(row));
+    pub fn connection_totals(&self) -> Option<ConnectionTotals> {
+        let told = self.tables.server_sessions.iter().filter(|row| checks::is_reconcilable(row));
         let sum = |of: fn(&ServerDay) -> Option<i64>| {
             told.clone().filter_map(of).map(|count| u64::try_from(count).unwrap_or(0)).sum()
         };
         told.clone().next().map(|_| ConnectionTotals {
-            counted: sum(|row| row.counted_by_server),
-            through: sum(|row| row.opened_by_edges),
-            unsure: sum(|row| Some(row.unsure)),
+            counted_by_server: sum(|row| row.counted_by_server),
+            opened_by_edges: sum(|row| row.opened_by_edges),
+            unreconciled: sum(|row| Some(row.unsure)),
         })
     }
 
     /// Describes each reason that the audit log may be incomplete.
     #[must_use]
-    pub fn incomplete(&self) -> Vec<String> {
-        let start = self.setup.settings.period_start;
+    pub fn completeness_gaps(&self) -> Vec<String> {
+        let start = self.options.settings.period_start;
         let gone = self.events_missing.map(|(first, last)| {
             format!("administrative events {first} to {last} are missing, so some accounts, gateways and approvals may be unknown")
         });
-        let begins = self.first_record.filter(|at| self.seals.first.is_none() && *at > start);
+        let begins = self.first_record.filter(|at| self.checkpoints.first.is_none() && *at > start);
         let begins = begins.map(|at| format!("the audit log only starts at {}", at.short()));
         let list = |names: &BTreeSet<String>, gap: &str| {
-            (!names.is_empty()).then(|| format!("{gap} ({})", first_names(names)))
+            (!names.is_empty()).then(|| format!("{gap} ({})", join_first_few(names)))
         };
         let found = |id: &str, gap: &str| list(&self.result(id)?.found.items, gap);
         let count = |count: u64, gap: &str| (count > 0).then(|| format!("{gap} ({count})"));
         let open = self.result("outcome-known").map_or(0, |test| test.found.items.len() as u64);
-        let unsure = self.around().map_or(0, |counts| counts.unsure);
+        let unsure = self.connection_totals().map_or(0, |counts| counts.unreconciled);
         let missing = [
             gone,
             begins,
@@ -290,12 +294,12 @@ impl Evidence {
 
     /// Describes the redacted records, one entry per kind.
     #[must_use]
-    pub fn not_proven(&self) -> Vec<String> {
+    pub fn describe_redactions(&self) -> Vec<String> {
         let line = |(kind, count): (&RedactedKind, &usize)| {
-            let (one, many) = kind.words();
+            let (one, many) = kind.singular_and_plural();
             format!("{count} {}", if *count == 1 { one } else { many })
         };
-        self.unproven.iter().map(line).collect()
+        self.redacted_counts.iter().map(line).collect()
     }
 
     /// Returns the report's conclusion as plain text.
@@ -306,20 +310,20 @@ impl Evidence {
 
     /// Returns the names of the generated files in the order of writing. Later files contain the hashes of earlier ones.
     #[must_use]
-    pub fn names(&self) -> Vec<String> {
-        let framework = self.setup.framework;
+    pub fn file_names(&self) -> Vec<String> {
+        let framework = self.options.framework;
         let fixed = [report::HTML, report::PDF, report::WORKBOOK, RESULTS, LOAD];
         let queries = CHECKS.iter().map(|check| format!("queries/{}.sql", check.id));
         let derivations = DERIVATIONS.iter().map(|(name, _)| (*name).to_owned());
         let tables = SHAPES.iter().map(|table| format!("populations/{}.jsonl.gz", table.name));
         let fedramp = fedramp::NAMES.into_iter().filter(|_| framework == Framework::Fedramp);
-        let last = fedramp.chain(oscal::names(framework)).map(str::to_owned);
+        let last = fedramp.chain(oscal::file_names(framework)).map(str::to_owned);
         let sql = queries.chain(derivations);
         fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
     }
 
     /// Writes the uncompressed content of the file `name`. `files` lists the files already written.
-    pub fn write(
+    pub fn write_file(
         &self,
         name: &str,
         files: &[ManifestEntry],
@@ -331,27 +335,31 @@ impl Evidence {
         let table = name.strip_prefix("populations/").and_then(|n| n.strip_suffix(".jsonl.gz"));
         let query = name.strip_prefix("queries/").and_then(|name| name.strip_suffix(".sql"));
         match (name, table, query) {
-            (report::HTML | report::PDF | report::WORKBOOK, ..) => report::write(self, name, out),
+            (report::HTML | report::PDF | report::WORKBOOK, ..) => {
+                report::write_report(self, name, out)
+            }
             (RESULTS, ..) => self.write_results(out),
-            (LOAD, ..) => out.write_all(load_sql().as_bytes()),
-            (_, Some(table), _) => self.tables.write(table, out),
+            (LOAD, ..) => out.write_all(duckdb_load_sql().as_bytes()),
+            (_, Some(table), _) => self.tables.write_table(table, out),
             (_, _, Some(id)) => {
                 let check = CHECKS.iter().find(|check| check.id == id);
-                out.write_all(check.map(checks::file).unwrap_or_default().as_bytes())
+                out.write_all(check.map(checks::render_sql_file).unwrap_or_default().as_bytes())
             }
-            _ if name.starts_with(fedramp::DIRECTORY) => fedramp::write(self, name, out),
-            _ if name.starts_with(oscal::DIRECTORY) => oscal::write(self, files, name, out),
+            _ if name.starts_with(fedramp::DIRECTORY) => fedramp::write_document(self, name, out),
+            _ if name.starts_with(oscal::DIRECTORY) => {
+                oscal::write_document(self, files, name, out)
+            }
             _ => Err(io::Error::other(format!("unknown pack file `{name}`"))),
         }
     }
 
     fn write_results(&self, out: &mut dyn Write) -> io::Result<()> {
         let results = ResultsFile {
-            doubts: self.doubts.iter().map(ToString::to_string).collect(),
-            incomplete: self.incomplete(),
-            not_proven: self.not_proven(),
+            doubts: self.integrity_errors.iter().map(ToString::to_string).collect(),
+            incomplete: self.completeness_gaps(),
+            not_proven: self.describe_redactions(),
             tests: &self.results,
-            not_shown: &self.not_shown,
+            not_shown: &self.skipped_tests,
             leavers_without_account: &self.unknown_leavers,
         };
         serde_json::to_writer_pretty(&mut *out, &results)?;

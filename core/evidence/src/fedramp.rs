@@ -15,19 +15,27 @@ const DAYS: &str = "fedramp/daily-values.jsonl";
 pub(crate) const NAMES: [&str; 2] = [DAYS, INDICATORS];
 
 /// Writes the document `name`.
-pub(crate) fn write(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
-    let controls = &evidence.setup.framework.controls().shown;
+pub(crate) fn write_document(
+    evidence: &Evidence,
+    name: &str,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let controls = &evidence.options.framework.controls().shown;
     if name == DAYS {
-        return days(evidence, controls, out);
+        return write_daily_results(evidence, controls, out);
     }
     let indicators: Vec<Value> =
-        controls.iter().map(|control| indicator(evidence, control)).collect();
+        controls.iter().map(|control| indicator_json(evidence, control)).collect();
     serde_json::to_writer_pretty(&mut *out, &json!({ "keySecurityIndicators": indicators }))?;
     out.write_all(b"\n")
 }
 
 /// Writes one line per day, indicator and test.
-fn days(evidence: &Evidence, controls: &[Control], out: &mut dyn Write) -> io::Result<()> {
+fn write_daily_results(
+    evidence: &Evidence,
+    controls: &[Control],
+    out: &mut dyn Write,
+) -> io::Result<()> {
     for value in &evidence.days {
         for control in controls.iter().filter(|c| c.tests.iter().any(|test| test == value.test)) {
             let day = value.day.short();
@@ -40,19 +48,21 @@ fn days(evidence: &Evidence, controls: &[Control], out: &mut dyn Write) -> io::R
     Ok(())
 }
 
-fn result(outcome: &TestResult) -> String {
+fn format_test_result(outcome: &TestResult) -> String {
     format!("{}: population {}; {}", outcome.id, outcome.found.cases, result_text(outcome))
 }
 
-fn indicator(evidence: &Evidence, control: &Control) -> Value {
-    let settings = &evidence.setup.settings;
+fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
+    let settings = &evidence.options.settings;
     let period = format!("{} to {}", settings.period_start.short(), settings.period_end.short());
     let outcomes: Vec<&TestResult> =
         control.tests.iter().filter_map(|id| evidence.result(id)).collect();
     let missing = control.tests.iter().filter(|id| evidence.result(id).is_none());
     let missing = missing.map(|id| format!("{id}: not tested in this export"));
-    let doubts = evidence.doubts.iter().map(|doubt| format!("Do not rely on this pack: {doubt}"));
-    let validation = doubts.chain(outcomes.iter().map(|outcome| result(outcome))).chain(missing);
+    let doubts =
+        evidence.integrity_errors.iter().map(|doubt| format!("Do not rely on this pack: {doubt}"));
+    let validation =
+        doubts.chain(outcomes.iter().map(|outcome| format_test_result(outcome))).chain(missing);
     let validation: Vec<String> = validation.map(|what| format!("{period}: {what}")).collect();
     let limit = if control.limit.is_empty() {
         "applies only to databases accessed through Writ"
@@ -75,23 +85,23 @@ fn indicator(evidence: &Evidence, control: &Control) -> Value {
         "ksiAssessment": [],
         "ksiTests": tests.collect::<Vec<String>>(),
         "ksiEvidence": [
-            proof(evidence, "Daily values of each test", DAYS),
-            proof(evidence, "Test results with all exceptions", "results.json"),
-            proof(evidence, "Every file with its hash, and the signed checkpoints", "manifest.json"),
+            evidence_entry(evidence, "Daily values of each test", DAYS),
+            evidence_entry(evidence, "Test results with all exceptions", "results.json"),
+            evidence_entry(evidence, "Every file with its hash, and the signed checkpoints", "manifest.json"),
         ],
     })
 }
 
 /// Returns an evidence entry. It has a location only if the pack has a publication URL.
-fn proof(evidence: &Evidence, what: &str, file: &str) -> Value {
-    let updated = evidence.setup.made_at.day().short();
+fn evidence_entry(evidence: &Evidence, what: &str, file: &str) -> Value {
+    let updated = evidence.options.made_at.start_of_day().short();
     let mut proof = json!({
         "evidenceType": "Audit Record",
         "evidenceDescription": what,
         "evidenceText": format!("`{file}` in the pack"),
         "lastUpdated": updated,
     });
-    if let (Some(proof), Some(at)) = (proof.as_object_mut(), &evidence.setup.published_at) {
+    if let (Some(proof), Some(at)) = (proof.as_object_mut(), &evidence.options.published_at) {
         let address = format!("{}/{file}", at.trim_end_matches('/'));
         proof.insert("evidenceLocation".to_owned(), address.into());
     }

@@ -90,7 +90,7 @@ mod tests {
     use crate::checks::CHECKS;
 
     #[test]
-    fn each_control_names_tests_that_there_are() {
+    fn framework_controls_reference_only_existing_tests() {
         for (framework, count) in
             [(Framework::Soc2, 9), (Framework::Nist80053, 32), (Framework::Fedramp, 12)]
         {

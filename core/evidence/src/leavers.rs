@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::moment::{DAY_US, Moment, day_of, parts};
+use crate::moment::{DAY_US, Moment, date_to_micros, parse_date_and_time};
 
 /// Excel's day 0, adjusted for its nonexistent 29 February 1900.
 const EXCEL_DAY_0: (i64, i64, i64) = (1899, 12, 30);
@@ -56,10 +56,10 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
     let separator = [';', '\t'].into_iter().find(|c| first.contains(*c)).unwrap_or(',');
     let mut leavers = Vec::new();
     for (line, row) in (1..).zip(text.lines()).filter(|(_, row)| !row.trim().is_empty()) {
-        let cells = cells(row, separator);
+        let cells = split_csv_line(row, separator);
         let cell = |at: usize| cells.get(at).map(|cell| cell.trim()).filter(|c| !c.is_empty());
         let date = |text: &str, ends: bool| {
-            date(text, ends).ok_or_else(|| LeaversError::Date { line, text: text.to_owned() })
+            parse_date(text, ends).ok_or_else(|| LeaversError::Date { line, text: text.to_owned() })
         };
         let (Some(person), Some(left)) = (cell(0), cell(1)) else {
             return Err(LeaversError::Line(line));
@@ -79,7 +79,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
 }
 
 /// Splits a CSV line. Quoted cells may contain separators and doubled quotes.
-fn cells(row: &str, separator: char) -> Vec<String> {
+fn split_csv_line(row: &str, separator: char) -> Vec<String> {
     let (mut cells, mut cell, mut quoted) = (Vec::new(), String::new(), false);
     let mut letters = row.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -95,21 +95,25 @@ fn cells(row: &str, separator: char) -> Vec<String> {
 }
 
 /// Parses a date. If `ends` is true, a date without a time means the end of the day.
-fn date(text: &str, ends: bool) -> Option<Moment> {
-    let (day, clock) = parts(text).or_else(|| dotted(text)).or_else(|| of_excel(text))?;
+fn parse_date(text: &str, ends: bool) -> Option<Moment> {
+    let (day, clock) = parse_date_and_time(text)
+        .or_else(|| parse_dotted_date(text))
+        .or_else(|| parse_excel_date(text))?;
     let rest = clock.unwrap_or(if ends { DAY_US } else { 0 });
-    Some(Moment::at(day.saturating_add(rest)))
+    Some(Moment::from_micros(day.saturating_add(rest)))
 }
 
 /// Parses `10.06.2026`. Dotted dates always start with the day; dates with slashes are ambiguous.
-fn dotted(text: &str) -> Option<(i64, Option<i64>)> {
+fn parse_dotted_date(text: &str) -> Option<(i64, Option<i64>)> {
     let mut parts = text.split('.').map(|part| part.parse::<i64>().ok());
     let (day, month, year) = (parts.next()??, parts.next()??, parts.next()??);
-    (parts.next().is_none() && year > 999).then(|| day_of(year, month, day))?.map(|at| (at, None))
+    (parts.next().is_none() && year > 999)
+        .then(|| date_to_micros(year, month, day))?
+        .map(|at| (at, None))
 }
 
 /// Parses an Excel serial number such as `46183` or `46183.375`.
-fn of_excel(text: &str) -> Option<(i64, Option<i64>)> {
+fn parse_excel_date(text: &str) -> Option<(i64, Option<i64>)> {
     let days: f64 = text.parse().ok()?;
     if !EXCEL_DAYS.contains(&days) {
         return None;
@@ -117,12 +121,12 @@ fn of_excel(text: &str) -> Option<(i64, Option<i64>)> {
     let (year, month, day) = EXCEL_DAY_0;
     #[allow(clippy::cast_possible_truncation)] // within the range above
     let (whole, rest) = (days.trunc() as i64, (days.fract() * 86_400.0).round() as i64);
-    let at = day_of(year, month, day)? + whole * DAY_US;
+    let at = date_to_micros(year, month, day)? + whole * DAY_US;
     Some((at, (rest > 0).then_some(rest * 1_000_000)))
 }
 
 /// Normalizes a user name for comparison.
-fn key(name: &str) -> String {
+fn normalize_user_name(name: &str) -> String {
     let name = name.trim_matches(' ').to_lowercase();
     name.strip_prefix("user:").unwrap_or(&name).to_owned()
 }
@@ -132,10 +136,10 @@ fn key(name: &str) -> String {
 pub(crate) struct LeaverIndex<'l>(BTreeMap<String, &'l Leaver>);
 
 impl<'l> LeaverIndex<'l> {
-    pub(crate) fn of(leavers: &'l [Leaver], before: Moment) -> Self {
+    pub(crate) fn from_leavers(leavers: &'l [Leaver], before: Moment) -> Self {
         let mut gone = Self::default();
         for leaver in leavers.iter().filter(|leaver| leaver.left < before) {
-            let known = gone.0.entry(key(&leaver.person)).or_insert(leaver);
+            let known = gone.0.entry(normalize_user_name(&leaver.person)).or_insert(leaver);
             if leaver.left > known.left {
                 *known = leaver;
             }
@@ -145,12 +149,17 @@ impl<'l> LeaverIndex<'l> {
 
     /// Returns the termination of this principal, if any.
     pub(crate) fn find(&self, principal: &str) -> Option<&'l Leaver> {
-        principal.starts_with("user:").then(|| self.0.get(&key(principal)).copied())?
+        principal
+            .starts_with("user:")
+            .then(|| self.0.get(&normalize_user_name(principal)).copied())?
     }
 
     /// Returns the listed people who match none of these principals.
-    pub(crate) fn unknown<'p>(&self, principals: impl Iterator<Item = &'p str>) -> Vec<String> {
-        let known: Vec<String> = principals.map(key).collect();
+    pub(crate) fn unmatched_leavers<'p>(
+        &self,
+        principals: impl Iterator<Item = &'p str>,
+    ) -> Vec<String> {
+        let known: Vec<String> = principals.map(normalize_user_name).collect();
         let is_unknown = |(name, _): &(&String, &&Leaver)| !known.contains(name);
         self.0.iter().filter(is_unknown).map(|(_, leaver)| leaver.person.clone()).collect()
     }
@@ -160,7 +169,7 @@ impl<'l> LeaverIndex<'l> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Vec<String> {
+    fn parse_and_format(text: &str) -> Vec<String> {
         let shown = |leaver: Leaver| {
             let back = leaver.returned.map(|at| format!(" back {}", at.short()));
             format!("{} {}{}", leaver.person, leaver.left.short(), back.unwrap_or_default())
@@ -169,20 +178,20 @@ mod tests {
     }
 
     #[test]
-    fn lists_come_as_they_come() {
+    fn leaver_lists_parse_from_plain_and_excel_csv() {
         let plain = "dana,2026-06-10\n\nadam,2026-06-10 09:00\n";
-        assert_eq!(read(plain), ["dana 2026-06-11", "adam 2026-06-10 09:00"]);
+        assert_eq!(parse_and_format(plain), ["dana 2026-06-11", "adam 2026-06-10 09:00"]);
         let excel =
             "\u{feff}Name;Left;Back\r\n\"Smith; Jo\";10.06.2026;\r\nuser:eve;46183;46200.5\r\n";
         assert_eq!(
-            read(excel),
+            parse_and_format(excel),
             ["Smith; Jo 2026-06-11", "user:eve 2026-06-11 back 2026-06-27 12:00"]
         );
-        assert_eq!(read(""), [""; 0]);
+        assert_eq!(parse_and_format(""), [""; 0]);
     }
 
     #[test]
-    fn what_cannot_be_told_is_refused() {
+    fn leaver_lists_with_ambiguous_dates_or_bad_rows_are_rejected() {
         for (text, error) in [
             ("dana,06/10/2026", "`06/10/2026` in line 1"),
             ("dana,2026-06-10\neve,soon2", "`soon2` in line 2"),
@@ -196,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn people_are_found_however_they_are_written() {
+    fn leaver_lookup_ignores_case_and_user_prefix_and_uses_the_latest_date() {
         let leavers =
             parse(b"DANA,2026-06-10\nuser:dana,2026-03-01\nnobody,2026-06-10").expect("a list");
-        let gone = LeaverIndex::of(&leavers, Moment::at(i64::MAX));
+        let gone = LeaverIndex::from_leavers(&leavers, Moment::from_micros(i64::MAX));
         let dana = gone.find("user:dana").expect("known");
         assert_eq!(dana.left.short(), "2026-06-11", "the last time counts");
         assert_eq!(gone.find("agent:dana"), None, "another one");
-        assert_eq!(gone.unknown(["user:dana"].into_iter()), ["nobody"]);
+        assert_eq!(gone.unmatched_leavers(["user:dana"].into_iter()), ["nobody"]);
     }
 }

@@ -27,7 +27,7 @@ struct Subtree {
     level: u32,
     hash: MerkleHash,
     /// The leaves in this subtree that need a proof.
-    chosen: Vec<u64>,
+    proof_leaves: Vec<u64>,
 }
 
 /// A Merkle tree built from left to right.
@@ -36,14 +36,14 @@ pub struct MerkleTree {
     size: u64,
     subtrees: Vec<Subtree>,
     proofs: BTreeMap<u64, InclusionProof>,
-    chosen: BTreeSet<u64>,
+    proof_leaves: BTreeSet<u64>,
 }
 
 impl MerkleTree {
     /// Creates a tree that collects inclusion proofs for the `chosen` leaves.
     #[must_use]
-    pub fn proving(chosen: BTreeSet<u64>) -> Self {
-        Self { chosen, ..Self::default() }
+    pub fn with_proofs_for(chosen: BTreeSet<u64>) -> Self {
+        Self { proof_leaves: chosen, ..Self::default() }
     }
 
     /// Returns the number of leaves.
@@ -58,22 +58,23 @@ impl MerkleTree {
         if level > LEVEL_MAX || !self.size.is_multiple_of(count) {
             return None;
         }
-        let mut new = Subtree { level, hash, chosen: Vec::new() };
-        if level == 0 && self.chosen.contains(&self.size) {
+        let mut new = Subtree { level, hash, proof_leaves: Vec::new() };
+        if level == 0 && self.proof_leaves.contains(&self.size) {
             let proof = InclusionProof { index: self.size, leaf: hash, path: Vec::new() };
             self.proofs.insert(self.size, proof);
-            new.chosen.push(self.size);
+            new.proof_leaves.push(self.size);
         }
         self.size = self.size.checked_add(count)?;
         while let Some(left) = self.subtrees.pop_if(|left| left.level == new.level) {
-            new = self.join(left, new);
+            new = self.merge_subtrees(left, new);
         }
         self.subtrees.push(new);
         Some(())
     }
 
-    fn join(&mut self, left: Subtree, right: Subtree) -> Subtree {
-        for (chosen, beside) in [(&left.chosen, right.hash), (&right.chosen, left.hash)] {
+    fn merge_subtrees(&mut self, left: Subtree, right: Subtree) -> Subtree {
+        for (chosen, beside) in [(&left.proof_leaves, right.hash), (&right.proof_leaves, left.hash)]
+        {
             for index in chosen {
                 if let Some(proof) = self.proofs.get_mut(index) {
                     proof.path.push(beside);
@@ -83,7 +84,7 @@ impl MerkleTree {
         Subtree {
             level: left.level + 1,
             hash: node_hash(left.hash, right.hash),
-            chosen: [left.chosen, right.chosen].concat(),
+            proof_leaves: [left.proof_leaves, right.proof_leaves].concat(),
         }
     }
 
@@ -95,10 +96,10 @@ impl MerkleTree {
 
     /// Returns the proofs of the chosen leaves.
     #[must_use]
-    pub fn proofs(mut self) -> Vec<InclusionProof> {
+    pub fn into_proofs(mut self) -> Vec<InclusionProof> {
         while let Some(right) = self.subtrees.pop() {
             let Some(left) = self.subtrees.pop() else { break };
-            let joined = self.join(left, right);
+            let joined = self.merge_subtrees(left, right);
             self.subtrees.push(joined);
         }
         self.proofs.into_values().collect()
@@ -109,19 +110,19 @@ impl MerkleTree {
 #[derive(Debug, Default)]
 pub(crate) struct OmittedRecords {
     /// Tree sizes that no subtree may span, so that their roots can be computed.
-    borders: BTreeSet<u64>,
+    boundaries: BTreeSet<u64>,
     subtrees: Vec<(u64, u32, MerkleHash)>,
 }
 
 impl OmittedRecords {
     pub(crate) fn new(borders: BTreeSet<u64>) -> Self {
-        Self { borders, subtrees: Vec::new() }
+        Self { boundaries: borders, subtrees: Vec::new() }
     }
 
     /// Adds the next leaf.
     pub(crate) fn push(&mut self, index: u64, leaf: MerkleHash) {
         let (mut first, mut level, mut hash) = (index, 0, leaf);
-        let borders = &self.borders;
+        let borders = &self.boundaries;
         let joins = |before: u64, its_level: u32, level: u32| {
             let count = 2_u64 << level;
             let mut within = borders.range(before.saturating_add(1)..before.saturating_add(count));
@@ -134,7 +135,7 @@ impl OmittedRecords {
     }
 
     /// Returns the lines for the leaves added since the last call.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = RecordLine> {
+    pub(crate) fn drain_lines(&mut self) -> impl Iterator<Item = RecordLine> {
         let subtrees = std::mem::take(&mut self.subtrees);
         subtrees.into_iter().map(|(index, level, hash)| RecordLine::Elsewhere {
             index,
@@ -151,13 +152,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_hidden_changes_no_root_and_no_proof() {
+    fn replacing_omitted_leaves_with_subtree_hashes_keeps_roots_and_proofs() {
         for (count, border) in [(1, 0), (2, 1), (13, 5), (64, 32), (100, 37)] {
             let leaves: Vec<MerkleHash> =
                 (0..count).map(|n: u64| leaf_hash(&n.to_be_bytes())).collect();
             let shown = |index: u64| index % 17 == 3 || index == count - 1;
             let mut hidden = OmittedRecords::new([border].into());
-            let mut tree = MerkleTree::proving((0..count).filter(|index| shown(*index)).collect());
+            let mut tree =
+                MerkleTree::with_proofs_for((0..count).filter(|index| shown(*index)).collect());
             let (mut lines, mut at_border) = (0, None);
             let mut push = |tree: &mut MerkleTree, level, hash| {
                 tree.push(level, hash).expect("in its place");
@@ -171,7 +173,7 @@ mod tests {
                     hidden.push(index, *leaf);
                     continue;
                 }
-                for line in hidden.take() {
+                for line in hidden.drain_lines() {
                     let RecordLine::Elsewhere { level, hash, .. } = line else {
                         panic!("{line:?}")
                     };
@@ -186,14 +188,14 @@ mod tests {
                 assert_eq!(at_border, Some(root(&leaves[..before])), "{count}: the border");
             }
             assert!(count < 64 || lines < count / 2, "{lines} lines for {count} records");
-            for InclusionProof { index, leaf, path } in tree.proofs() {
+            for InclusionProof { index, leaf, path } in tree.into_proofs() {
                 verify_inclusion(leaf, index, count, &path, top).expect("it holds");
             }
         }
     }
 
     #[test]
-    fn a_subtree_begins_where_it_can() {
+    fn misaligned_or_oversized_subtrees_are_rejected() {
         let mut tree = MerkleTree::default();
         tree.push(0, leaf_hash(b"a")).expect("the first");
         assert_eq!(

@@ -24,7 +24,7 @@ pub struct Moment(i64);
 impl Moment {
     /// Creates a time from Unix microseconds, clamped to the supported range.
     #[must_use]
-    pub fn at(micros: i64) -> Self {
+    pub fn from_micros(micros: i64) -> Self {
         Self(micros.clamp(0, SHOWN_MAX))
     }
 
@@ -36,19 +36,19 @@ impl Moment {
 
     /// Adds a signed number of microseconds.
     #[must_use]
-    pub fn plus(self, micros: i64) -> Self {
-        Self::at(self.0.saturating_add(micros))
+    pub fn plus_micros(self, micros: i64) -> Self {
+        Self::from_micros(self.0.saturating_add(micros))
     }
 
     /// Returns the microseconds elapsed since `earlier`.
     #[must_use]
-    pub fn since(self, earlier: Self) -> i64 {
+    pub fn micros_since(self, earlier: Self) -> i64 {
         self.0.saturating_sub(earlier.0)
     }
 
     /// Returns the start of the day.
     #[must_use]
-    pub fn day(self) -> Self {
+    pub fn start_of_day(self) -> Self {
         Self(self.0 - self.0 % DAY_US)
     }
 
@@ -67,7 +67,7 @@ impl Moment {
 
 impl From<Timestamp> for Moment {
     fn from(at: Timestamp) -> Self {
-        Self::at(at.0)
+        Self::from_micros(at.0)
     }
 }
 
@@ -91,47 +91,55 @@ pub struct MomentError(String);
 impl FromStr for Moment {
     type Err = MomentError;
     fn from_str(text: &str) -> Result<Self, MomentError> {
-        let (day, clock) = parts(text).ok_or_else(|| MomentError(text.to_owned()))?;
-        Ok(Self::at(day.saturating_add(clock.unwrap_or(0))))
+        let (day, clock) = parse_date_and_time(text).ok_or_else(|| MomentError(text.to_owned()))?;
+        Ok(Self::from_micros(day.saturating_add(clock.unwrap_or(0))))
     }
 }
 
 /// Parses a date and an optional time of day, both as microseconds.
-pub(crate) fn parts(text: &str) -> Option<(i64, Option<i64>)> {
+pub(crate) fn parse_date_and_time(text: &str) -> Option<(i64, Option<i64>)> {
     let text = text.trim();
     let text = text.strip_suffix('Z').unwrap_or(text);
-    let Some((date, clock)) = text.split_once(['T', ' ']) else { return Some((day(text)?, None)) };
-    Some((day(date)?, Some(clock_micros(clock.trim())?)))
+    let Some((date, clock)) = text.split_once(['T', ' ']) else {
+        return Some((parse_date_micros(text)?, None));
+    };
+    Some((parse_date_micros(date)?, Some(parse_time_micros(clock.trim())?)))
 }
 
-fn number(text: &str, digits: usize) -> Option<i64> {
+fn parse_fixed_digits(text: &str, digits: usize) -> Option<i64> {
     let is_plain = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
     is_plain.then(|| text.parse().ok()).flatten()
 }
 
-fn day(text: &str) -> Option<i64> {
+fn parse_date_micros(text: &str) -> Option<i64> {
     let mut parts = text.split('-');
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
     if parts.next().is_some() {
         return None;
     }
-    day_of(number(year, 4)?, number(month, 2)?, number(day, 2)?)
+    date_to_micros(
+        parse_fixed_digits(year, 4)?,
+        parse_fixed_digits(month, 2)?,
+        parse_fixed_digits(day, 2)?,
+    )
 }
 
 /// Returns the start of a calendar day in microseconds, or `None` if the date is invalid.
-pub(crate) fn day_of(year: i64, month: i64, day: i64) -> Option<i64> {
+pub(crate) fn date_to_micros(year: i64, month: i64, day: i64) -> Option<i64> {
     let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
     let day = u8::try_from(day).ok()?;
     let date = Date::from_calendar_date(i32::try_from(year).ok()?, month, day).ok()?;
     Some(i64::from(date.to_julian_day() - JULIAN_DAY_OF_1970) * DAY_US)
 }
 
-fn clock_micros(text: &str) -> Option<i64> {
+fn parse_time_micros(text: &str) -> Option<i64> {
     let (clock, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = clock.split(':');
-    let (hour, minute) = (number(parts.next()?, 2)?, number(parts.next()?, 2)?);
-    let second = parts.next().map_or(Some(0), |second| number(second, 2))?;
-    let micros = if fraction.is_empty() { 0 } else { number(&format!("{fraction:0<6}"), 6)? };
+    let (hour, minute) =
+        (parse_fixed_digits(parts.next()?, 2)?, parse_fixed_digits(parts.next()?, 2)?);
+    let second = parts.next().map_or(Some(0), |second| parse_fixed_digits(second, 2))?;
+    let micros =
+        if fraction.is_empty() { 0 } else { parse_fixed_digits(&format!("{fraction:0<6}"), 6)? };
     let fits = parts.next().is_none() && hour < 24 && minute < 60 && second < 60;
     fits.then_some((hour * 3_600 + minute * 60 + second) * SECOND_US + micros)
 }
@@ -153,21 +161,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_they_are_written() {
+    fn times_parse_format_and_clamp_to_the_supported_range() {
         let at = |text: &str| text.parse::<Moment>().expect("a time");
         assert_eq!(at("2026-07-01").to_string(), "2026-07-01T00:00:00.000000");
         assert_eq!(at("2026-07-01 09:30").micros(), 1_782_898_200_000_000);
         assert_eq!(at("2026-07-01T09:30:07.5Z").to_string(), "2026-07-01T09:30:07.500000");
-        assert_eq!(at("2024-02-29T23:59:59").plus(SECOND_US), at("2024-03-01"));
-        assert_eq!(Moment::at(i64::MIN).to_string(), "1970-01-01T00:00:00.000000");
-        assert_eq!(Moment::at(i64::MAX).to_string(), "2261-12-31T23:59:59.999999");
+        assert_eq!(at("2024-02-29T23:59:59").plus_micros(SECOND_US), at("2024-03-01"));
+        assert_eq!(Moment::from_micros(i64::MIN).to_string(), "1970-01-01T00:00:00.000000");
+        assert_eq!(Moment::from_micros(i64::MAX).to_string(), "2261-12-31T23:59:59.999999");
         assert_eq!((at("2026-07-01").short(), at("2026-07-01T09:30").short()), {
             ("2026-07-01".to_owned(), "2026-07-01 09:30".to_owned())
         });
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_dates_and_times_fail_to_parse() {
         for text in [
             "",
             "yesterday",

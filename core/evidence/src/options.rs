@@ -34,7 +34,7 @@ pub struct Thresholds {
     /// Maximum number of days between access reviews.
     pub review_days: u32,
     /// Failed logins per user name and hour that are listed for review.
-    pub refused_burst: u32,
+    pub failed_login_burst: u32,
     /// Rows per statement that count as bulk retrieval.
     pub bulk_rows: u32,
 }
@@ -42,16 +42,16 @@ pub struct Thresholds {
 impl Thresholds {
     /// Combines the thresholds with a period.
     #[must_use]
-    pub fn settings(self, period_start: Moment, period_end: Moment) -> PeriodSettings {
+    pub fn for_period(self, period_start: Moment, period_end: Moment) -> PeriodSettings {
         PeriodSettings {
             period_start,
             period_end,
             dormant_days: self.dormant_days.into(),
             leaver_hours: self.leaver_hours.into(),
             review_days: self.review_days.into(),
-            refused_burst: self.refused_burst.into(),
+            refused_burst: self.failed_login_burst.into(),
             bulk_rows: self.bulk_rows.into(),
-            outcome_before: period_end.plus(-OUTCOME_GRACE_US),
+            outcome_before: period_end.plus_micros(-OUTCOME_GRACE_US),
         }
     }
 }
@@ -90,7 +90,7 @@ impl ExportOptions {
     /// Returns the first invalid option. The preparer controls these values and the report repeats them, so verifiers
     /// check them too.
     #[must_use]
-    pub fn fault(&self) -> Option<&'static str> {
+    pub fn first_invalid_option(&self) -> Option<&'static str> {
         let PeriodSettings { period_start, period_end, outcome_before, .. } = self.settings;
         let PeriodSettings {
             dormant_days,
@@ -122,7 +122,7 @@ impl ExportOptions {
             (period_end <= period_start, "the period ends before it starts"),
             // An earlier cutoff would hide statements without an outcome.
             (
-                outcome_before != period_end.plus(-OUTCOME_GRACE_US),
+                outcome_before != period_end.plus_micros(-OUTCOME_GRACE_US),
                 "`outcome_before` is not one day before the period ends",
             ),
             (
@@ -147,7 +147,7 @@ impl ExportOptions {
 
     /// Returns the earliest time at which a session affects the dormancy test.
     #[must_use]
-    pub fn uses_since(&self) -> Moment {
-        self.settings.period_end.plus(-self.settings.dormant_days.saturating_mul(DAY_US))
+    pub fn dormancy_window_start(&self) -> Moment {
+        self.settings.period_end.plus_micros(-self.settings.dormant_days.saturating_mul(DAY_US))
     }
 }

@@ -19,7 +19,7 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{SHAPES, first_format};
+use crate::tables::{SHAPES, format_adding_column};
 
 /// The format version written. Earlier formats can still be verified.
 pub const FORMAT: u32 = 6;
@@ -82,7 +82,7 @@ impl Manifest {
             first_checkpoint: seals.first.as_ref().map(hex),
             last_checkpoint: hex(&seals.last),
             key: seals.key.map(|key| key.to_string()),
-            tables: tables(FORMAT),
+            tables: table_schemas_json(FORMAT),
             files,
         }
     }
@@ -109,7 +109,7 @@ impl Manifest {
     }
 
     /// Decodes the checkpoints and the key.
-    pub fn seals(&self) -> Result<CheckpointRange, ManifestError> {
+    pub fn decode_checkpoints(&self) -> Result<CheckpointRange, ManifestError> {
         let seal = |error: &dyn ToString| ManifestError::Seal(error.to_string());
         let read = |text: &String| {
             let bytes = hex::decode(text).map_err(|error| seal(&error))?;
@@ -124,14 +124,14 @@ impl Manifest {
     }
 
     /// Returns true if the manifest lists the expected tables and columns.
-    pub(crate) fn knows_tables(&self) -> bool {
-        self.tables == tables(self.format)
+    pub(crate) fn has_expected_tables(&self) -> bool {
+        self.tables == table_schemas_json(self.format)
     }
 }
 
-fn tables(format: u32) -> serde_json::Value {
+fn table_schemas_json(format: u32) -> serde_json::Value {
     let columns = |columns: &[(&str, &str)]| {
-        let columns = columns.iter().filter(|(name, _)| format >= first_format(name));
+        let columns = columns.iter().filter(|(name, _)| format >= format_adding_column(name));
         columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
     };
     let table = |shape: &crate::tables::TableShape| {
@@ -207,11 +207,11 @@ pub type FileFactory<'c> = Box<dyn FnMut(&str) -> io::Result<Box<dyn Write>> + '
 
 /// Writes a pack from the lake's records, up to the last checkpoint.
 pub struct PackWriter<'p> {
-    setup: &'p ExportOptions,
-    seals: &'p CheckpointRange,
-    create: FileFactory<'p>,
+    options: &'p ExportOptions,
+    checkpoints: &'p CheckpointRange,
+    create_file: FileFactory<'p>,
     records: GzEncoder<HashingWriter>,
-    hidden: OmittedRecords,
+    omitted: OmittedRecords,
     fold: RecordFold<'p>,
 }
 
@@ -224,31 +224,38 @@ impl<'p> PackWriter<'p> {
         mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
         let fold = RecordFold::new(setup, seals, BTreeSet::new());
-        borders.insert(seals.begin());
+        borders.insert(seals.start_index());
         let records = GzEncoder::new(HashingWriter::new(create(RECORDS)?), Compression::fast());
-        Ok(Self { setup, seals, create, records, hidden: OmittedRecords::new(borders), fold })
+        Ok(Self {
+            options: setup,
+            checkpoints: seals,
+            create_file: create,
+            records,
+            omitted: OmittedRecords::new(borders),
+            fold,
+        })
     }
 
     /// Adds the subtree roots of records that retention removed.
-    pub fn go_on_after(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
+    pub fn add_retired_prefix(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
         let mut lines = gone.subtrees().map(|(index, level, hash)| RecordLine::Elsewhere {
             index,
             level,
             hash,
         });
-        lines.try_for_each(|line| self.line(line))
+        lines.try_for_each(|line| self.write_and_fold_line(line))
     }
 
     /// Adds the next record.
     pub fn push(&mut self, stored: StoredRecord) -> Result<(), PackError> {
         let StoredRecord { index, leaf: its, bytes } = stored;
         let Some(bytes) = bytes else {
-            self.hidden.push(index, its);
+            self.omitted.push(index, its);
             return Ok(());
         };
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
         let bare = detachable::strip_detachable(&bytes).filter(|bare| leaf_hash(bare) == its);
-        let line = match redaction::partial(&record, self.setup.with_text) {
+        let line = match redaction::redact_record(&record, self.options.with_text) {
             // The record is verifiable without its text.
             Some(_) if bare.is_some() => {
                 RecordLine::Whole { index, record: bare.unwrap_or_default().to_vec() }
@@ -258,34 +265,36 @@ impl<'p> PackWriter<'p> {
             // The lake redacted this record.
             None => RecordLine::Partial { index, leaf: its, record: bytes },
         };
-        self.take_hidden()?;
-        self.line(line)
+        self.flush_omitted()?;
+        self.write_and_fold_line(line)
     }
 
-    fn take_hidden(&mut self) -> Result<(), PackError> {
-        let lines: Vec<RecordLine> = self.hidden.take().collect();
-        lines.into_iter().try_for_each(|line| self.line(line))
+    fn flush_omitted(&mut self) -> Result<(), PackError> {
+        let lines: Vec<RecordLine> = self.omitted.drain_lines().collect();
+        lines.into_iter().try_for_each(|line| self.write_and_fold_line(line))
     }
 
-    fn line(&mut self, line: RecordLine) -> Result<(), PackError> {
+    fn write_and_fold_line(&mut self, line: RecordLine) -> Result<(), PackError> {
         line.write(&mut self.records)?;
         Ok(self.fold.push(line)?)
     }
 
     /// Writes the generated files and the manifest.
     pub fn finish(mut self) -> Result<Evidence, PackError> {
-        self.take_hidden()?;
-        let Self { setup, seals, mut create, records, fold, .. } = self;
+        self.flush_omitted()?;
+        let Self {
+            options: setup, checkpoints: seals, create_file: mut create, records, fold, ..
+        } = self;
         let mut files = vec![records.finish()?.finish(RECORDS)?];
         let evidence = Evidence::new(setup.clone(), seals.clone(), fold.finish());
-        for name in evidence.names() {
+        for name in evidence.file_names() {
             let mut file = HashingWriter::new(create(&name)?);
             if name.ends_with(".gz") {
                 let mut packed = GzEncoder::new(file, Compression::fast());
-                evidence.write(&name, &files, &mut packed)?;
+                evidence.write_file(&name, &files, &mut packed)?;
                 file = packed.finish()?;
             } else {
-                evidence.write(&name, &files, &mut file)?;
+                evidence.write_file(&name, &files, &mut file)?;
             }
             files.push(file.finish(&name)?);
         }

@@ -84,7 +84,7 @@ impl HashedLine {
 
 impl RecordLine {
     /// Returns the record's bytes, which are empty for a subtree.
-    pub(crate) fn record(&self) -> &[u8] {
+    pub(crate) fn record_bytes(&self) -> &[u8] {
         match self {
             Self::Whole { record, .. } | Self::Partial { record, .. } => record,
             Self::Elsewhere { .. } => &[],
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_as_they_are_written() {
+    fn record_lines_round_trip_and_malformed_lines_are_rejected() {
         let hash = MerkleHash([7; 32]);
         for line in [
             RecordLine::Whole { index: 5, record: vec![1, 2] },

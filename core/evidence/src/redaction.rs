@@ -50,7 +50,7 @@ pub enum RedactedKind {
 
 impl RedactedKind {
     /// Returns the singular and plural name of this kind of record.
-    pub(crate) fn words(self) -> (&'static str, &'static str) {
+    pub(crate) fn singular_and_plural(self) -> (&'static str, &'static str) {
         match self {
             Self::Statement => ("SQL statement", "SQL statements"),
             Self::Question => ("audit log query", "audit log queries"),
@@ -62,7 +62,7 @@ impl RedactedKind {
 }
 
 /// Classifies a redacted record. Returns `None` if an export would not have redacted the record in this way.
-pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<RedactedKind> {
+pub(crate) fn classify_redacted(left: &Record, with_text: bool) -> Option<RedactedKind> {
     let writer = [CONTROL_PLANE, LAKE].into_iter().find(|name| left.source.starts_with(name));
     let kind = match (&left.body, writer) {
         (RecordBody::Intent(_), None) if !with_text => RedactedKind::Statement,
@@ -81,17 +81,17 @@ pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<RedactedKind> {
         }
         _ => return None,
     };
-    partial(left, with_text).is_none().then_some(kind)
+    redact_record(left, with_text).is_none().then_some(kind)
 }
 
 /// Returns the redacted record, or `None` if nothing needs to be removed.
-pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
+pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> {
     let mut left = record.clone();
     match &mut left.body {
         RecordBody::ControlEvent(event) => {
-            strip(event, NEVER);
+            strip_payload_fields(event, NEVER);
             if !with_text {
-                strip(event, TEXTS);
+                strip_payload_fields(event, TEXTS);
             }
         }
         RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {
@@ -113,7 +113,7 @@ pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
     (left != *record).then_some(left)
 }
 
-fn strip(event: &mut ControlEvent, parts: &[(&str, &str, &[&str])]) {
+fn strip_payload_fields(event: &mut ControlEvent, parts: &[(&str, &str, &[&str])]) {
     for (_, path, fields) in parts.iter().filter(|(kind, ..)| *kind == event.kind) {
         let Ok(mut payload) = serde_json::from_str::<Value>(&event.payload) else { continue };
         let Some(Value::Object(object)) = payload.pointer_mut(path) else { continue };

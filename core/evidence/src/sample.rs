@@ -11,7 +11,7 @@ use crate::evidence::Evidence;
 use crate::merkle::MerkleTree;
 use crate::record_line::RecordLine;
 use crate::tables::{ApprovalRow, ApprovalUse, StatementRow};
-use crate::verify::{PackFiles, records};
+use crate::verify::{PackFiles, for_each_record};
 
 /// The population that a sample is drawn from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum Population {
 const CHANGES: [&str; 5] = ["create", "alter", "alter_new", "drop", "truncate"];
 
 impl Population {
-    fn has(self, row: &StatementRow) -> bool {
+    fn contains(self, row: &StatementRow) -> bool {
         let forwarded = &*row.effect == "forwarded";
         match self {
             Self::Statements => true,
@@ -82,7 +82,11 @@ pub struct Sample {
 
 /// Returns the indexes of the first `size` leaves, ordered by SHA-256 of the seed, a zero byte and the leaf.
 #[must_use]
-pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<u64> {
+pub fn draw_sample_indexes(
+    leaves: &BTreeMap<u64, MerkleHash>,
+    seed: &str,
+    size: usize,
+) -> Vec<u64> {
     let key = |leaf: &MerkleHash| {
         let sha256 = Sha256::new().chain_update(seed).chain_update([0]).chain_update(leaf.0);
         <[u8; 32]>::from(sha256.finalize())
@@ -93,7 +97,7 @@ pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<
 }
 
 /// Returns the leaf hash of a line's record.
-fn leaf_of(line: &RecordLine) -> Option<MerkleHash> {
+fn record_leaf_hash(line: &RecordLine) -> Option<MerkleHash> {
     match line {
         RecordLine::Whole { record, .. } => Some(leaf_hash(record)),
         RecordLine::Partial { leaf, .. } => Some(*leaf),
@@ -102,42 +106,42 @@ fn leaf_of(line: &RecordLine) -> Option<MerkleHash> {
 }
 
 /// Draws a sample. `evidence` must be the result of verifying the same pack.
-pub fn sample(
+pub fn draw_sample(
     files: &dyn PackFiles,
     evidence: &Evidence,
     population: Population,
     seed: &str,
     size: usize,
 ) -> Result<Sample, String> {
-    let rows = evidence.tables.statements.iter().filter(|row| population.has(row));
+    let rows = evidence.tables.statements.iter().filter(|row| population.contains(row));
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
     let (mut leaves, mut whole) = (BTreeMap::new(), BTreeSet::new());
-    records(files, |line| {
+    for_each_record(files, |line| {
         let index = line.index();
         if rows.contains_key(&index) {
-            leaves.extend(leaf_of(&line).map(|leaf| (index, leaf)));
+            leaves.extend(record_leaf_hash(&line).map(|leaf| (index, leaf)));
             whole.extend(matches!(line, RecordLine::Whole { .. }).then_some(index));
         }
         Ok(())
     })?;
-    let drawn = draw(&leaves, seed, size);
-    let mut tree = MerkleTree::proving(drawn.iter().copied().collect::<BTreeSet<u64>>());
-    records(files, |line| {
-        let (level, hash) = match (&line, leaf_of(&line)) {
+    let drawn = draw_sample_indexes(&leaves, seed, size);
+    let mut tree = MerkleTree::with_proofs_for(drawn.iter().copied().collect::<BTreeSet<u64>>());
+    for_each_record(files, |line| {
+        let (level, hash) = match (&line, record_leaf_hash(&line)) {
             (RecordLine::Elsewhere { level, hash, .. }, _) => (*level, *hash),
             (_, leaf) => (0, leaf.ok_or("line has no leaf hash")?),
         };
         tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
     })?;
-    let root = evidence.seals.last.content.root;
+    let root = evidence.checkpoints.last.content.root;
     let records = tree.size();
-    let proofs: BTreeMap<u64, _> = tree.proofs().into_iter().map(|p| (p.index, p)).collect();
+    let proofs: BTreeMap<u64, _> = tree.into_proofs().into_iter().map(|p| (p.index, p)).collect();
     let paper = |index: u64| {
         let (statement, proof) = (*rows.get(&index)?, proofs.get(&index)?);
         let proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
         Some(WorkingPaper {
             statement: statement.clone(),
-            approved: approved(evidence, statement),
+            approved: check_approval(evidence, statement),
             leaf: proof.leaf.to_string(),
             proof: proof.path.iter().map(ToString::to_string).collect(),
             proven,
@@ -148,7 +152,7 @@ pub fn sample(
     Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
 }
 
-fn approved(evidence: &Evidence, statement: &StatementRow) -> Option<ApprovalCheck> {
+fn check_approval(evidence: &Evidence, statement: &StatementRow) -> Option<ApprovalCheck> {
     let id = statement.approval_id.as_ref()?;
     let approval = evidence.tables.approvals.iter().find(|row| row.approval_id == *id)?;
     let four_eyes = evidence.result("four-eyes")?;
@@ -170,10 +174,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anybody_draws_the_same() {
+    fn sampling_is_deterministic_for_a_seed() {
         let leaves = (0..12).map(|n| (n, leaf_hash(format!("record {n}").as_bytes()))).collect();
-        assert_eq!(draw(&leaves, "2026-07-02 A. Auditor 7391", 5), [9, 6, 5, 3, 11]);
-        assert_ne!(draw(&leaves, "2026-07-02 A. Auditor 7392", 5), [9, 6, 5, 3, 11]);
-        assert_eq!(draw(&leaves, "", 99).len(), 12);
+        assert_eq!(draw_sample_indexes(&leaves, "2026-07-02 A. Auditor 7391", 5), [9, 6, 5, 3, 11]);
+        assert_ne!(draw_sample_indexes(&leaves, "2026-07-02 A. Auditor 7392", 5), [9, 6, 5, 3, 11]);
+        assert_eq!(draw_sample_indexes(&leaves, "", 99).len(), 12);
     }
 }

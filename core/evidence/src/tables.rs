@@ -293,7 +293,7 @@ const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
 /// Returns the format that added a column.
-pub(crate) fn first_format(column: &str) -> u32 {
+pub(crate) fn format_adding_column(column: &str) -> u32 {
     match column {
         "confirmation_only" | "protected" => 4,
         "idle_timeout_seconds"
@@ -528,7 +528,7 @@ impl<T: Serialize> TableRows for Vec<T> {
         self.len()
     }
     fn write(&self, most: usize, out: &mut dyn Write) -> io::Result<()> {
-        self.iter().take(most).try_for_each(|row| line(row, out))
+        self.iter().take(most).try_for_each(|row| write_json_line(row, out))
     }
 }
 
@@ -537,11 +537,11 @@ impl TableRows for PeriodSettings {
         1
     }
     fn write(&self, _: usize, out: &mut dyn Write) -> io::Result<()> {
-        line(self, out)
+        write_json_line(self, out)
     }
 }
 
-fn line(row: &impl Serialize, out: &mut dyn Write) -> io::Result<()> {
+fn write_json_line(row: &impl Serialize, out: &mut dyn Write) -> io::Result<()> {
     // Write each line at once, because the compressor has a cost per call.
     let mut line = serde_json::to_vec(row)?;
     line.push(b'\n');
@@ -572,14 +572,14 @@ impl PopulationTables {
     }
 
     /// Writes one table as JSON Lines.
-    pub fn write(&self, table: &str, out: &mut dyn Write) -> io::Result<()> {
+    pub fn write_table(&self, table: &str, out: &mut dyn Write) -> io::Result<()> {
         self.rows(table)?.write(usize::MAX, out)
     }
 }
 
 /// Returns SQL that loads all tables into DuckDB from the pack's directory.
 #[must_use]
-pub fn load_sql() -> String {
+pub fn duckdb_load_sql() -> String {
     let mut sql = String::from("-- In the pack's directory: duckdb -init queries/load.sql\n");
     for TableShape { name, columns } in SHAPES {
         let columns: Vec<String> =

@@ -73,7 +73,7 @@ pub(crate) struct StringInterner(HashSet<SharedStr>);
 
 impl StringInterner {
     /// Interns a string.
-    pub(crate) fn get(&mut self, name: &str) -> SharedStr {
+    pub(crate) fn intern(&mut self, name: &str) -> SharedStr {
         if let Some(known) = self.0.get(name) {
             return known.clone();
         }
@@ -83,13 +83,16 @@ impl StringInterner {
     }
 
     /// Interns a comma-separated list.
-    pub(crate) fn list<T: ToString>(&mut self, items: impl IntoIterator<Item = T>) -> SharedStr {
-        self.get(&joined(items))
+    pub(crate) fn intern_list<T: ToString>(
+        &mut self,
+        items: impl IntoIterator<Item = T>,
+    ) -> SharedStr {
+        self.intern(&join_commas(items))
     }
 }
 
 /// Joins items with commas.
-pub(crate) fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+pub(crate) fn join_commas<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     texts.join(",")
 }

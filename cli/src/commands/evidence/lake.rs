@@ -117,10 +117,10 @@ impl EvidenceReader {
 
     /// Returns an anchor for the latest checkpoint.
     pub(super) async fn latest_anchor(&self) -> Result<Anchor> {
-        self.wait_for_checkpoint(Moment::at(0)).await?;
+        self.wait_for_checkpoint(Moment::from_micros(0)).await?;
         let newest = self.lake.find_checkpoint("ORDER BY number DESC").await?;
         let (signed, _) = newest.ok_or_else(|| Failure::other("the lake has no records"))?;
-        Ok(Anchor::of(&signed.content, &signed.key))
+        Ok(Anchor::from_checkpoint(&signed.content, &signed.key))
     }
 
     /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
@@ -133,8 +133,8 @@ impl EvidenceReader {
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| column_error("proof"))?.unwrap_or_default();
-        let before = period.period_start.plus(-BEFORE_US);
-        let after = period.period_end.plus(AFTER_US);
+        let before = period.period_start.plus_micros(-BEFORE_US);
+        let after = period.period_end.plus_micros(AFTER_US);
         let left = format!("tree_size >= {}", gone.size());
         let first = format!("WHERE time < '{before}' AND {left} ORDER BY number DESC");
         let first = self.lake.find_checkpoint(&first).await?;
@@ -178,8 +178,9 @@ impl EvidenceReader {
         let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
         let create = Box::new(|name: &str| beside.create_file(name));
         let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
-        let (begin, end, since) = (seals.begin(), seals.end(), setup.uses_since());
-        pack.go_on_after(gone).map_err(failed)?;
+        let (begin, end, since) =
+            (seals.start_index(), seals.end_index(), setup.dormancy_window_start());
+        pack.add_retired_prefix(gone).map_err(failed)?;
         let (mut from, mut said) = (gone.size(), Instant::now());
         while from < end {
             let to = end.min(from + RECORDS_AT_ONCE);

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::json;
 use writ_audit::PublicKey;
 use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
-use writ_evidence::sample::{Population, sample};
+use writ_evidence::sample::{Population, draw_sample};
 use writ_evidence::verify::{self, TrustRoots, VerificationReport};
 use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers};
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(
                 verdict.findings.iter().for_each(|finding| say!("{finding}"));
                 return Err(Failure::other("cannot sample a pack that failed verification"));
             };
-            let drawn = sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
+            let drawn = draw_sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
             papers::print_sample(settings.format, &drawn.map_err(Failure::other)?);
             Ok(CommandOutcome::Done)
         }
@@ -103,7 +103,7 @@ fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
         dormant_days: dormant_days.unwrap_or(DORMANT_DAYS),
         leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS),
         review_days: review_days.unwrap_or(REVIEW_DAYS),
-        refused_burst,
+        failed_login_burst: refused_burst,
         bulk_rows,
     };
     let read = |path: &std::path::PathBuf| {
@@ -112,7 +112,7 @@ fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
     };
     let setup = ExportOptions {
         framework,
-        settings: limits.settings(from, to),
+        settings: limits.for_period(from, to),
         with_text: export.with_text,
         leavers: export.leavers.as_ref().map(read).transpose()?,
         published_at: export.published_at.as_ref().map(ToString::to_string),
@@ -123,12 +123,12 @@ fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
         made_by: VERSION.to_owned(),
     };
     setup
-        .fault()
+        .first_invalid_option()
         .map_or(Ok(setup), |fault| Err(Failure::usage(format!("invalid export options: {fault}"))))
 }
 
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
-    let mut setup = export_options(export, Moment::at(now_micros()))?;
+    let mut setup = export_options(export, Moment::from_micros(now_micros()))?;
     let borders = parse_anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
     let beside = StagingDirectory::for_destination(&export.out)?;
     let period = &setup.settings;
@@ -137,7 +137,7 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let (seals, gone) = lake.enclosing_checkpoints(period).await?;
     if setup.preparer.is_none() {
         setup.preparer = lake.current_user().await?;
-        if setup.fault().is_some() {
+        if setup.first_invalid_option().is_some() {
             // The user name is too long for the report.
             setup.preparer = None;
         }
@@ -145,14 +145,14 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let evidence = lake.write_pack(&setup, (&seals, &gone), borders, &beside).await?;
     beside.move_into_place()?;
     print_export_summary(settings.format, &export.out, &evidence);
-    Ok(if evidence.doubts.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
+    Ok(if evidence.integrity_errors.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
-    let incomplete = evidence.incomplete();
-    let exceptions = evidence.exceptions();
-    let doubts: Vec<String> = evidence.doubts.iter().map(ToString::to_string).collect();
-    let records = evidence.seals.end() - evidence.seals.begin();
+    let incomplete = evidence.completeness_gaps();
+    let exceptions = evidence.exception_count();
+    let doubts: Vec<String> = evidence.integrity_errors.iter().map(ToString::to_string).collect();
+    let records = evidence.checkpoints.end_index() - evidence.checkpoints.start_index();
     let conclusion = evidence.conclusion();
     let mut lines = vec![format!("Exported {records} audit records to {}.", out.display())];
     lines.extend(doubts.iter().map(|doubt| format!("DO NOT RELY ON THIS PACK: {doubt}")));
@@ -199,7 +199,8 @@ fn verify(
         }
         _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
-    let not_proven = verdict.evidence.as_ref().map(Evidence::not_proven).unwrap_or_default();
+    let not_proven =
+        verdict.evidence.as_ref().map(Evidence::describe_redactions).unwrap_or_default();
     let json = json!({
         "intact": is_intact,
         "findings": findings,
@@ -216,7 +217,7 @@ fn describe_verification(
     unverified_files: &[String],
     has_key: bool,
 ) -> String {
-    let last = &evidence.seals.last;
+    let last = &evidence.checkpoints.last;
     let mut lines = vec![format!(
         "Verified {} records against checkpoint {} of {} (key {}). The populations and the exceptions found match the records.",
         last.content.tree_size, last.content.number, last.content.lake, last.key
@@ -229,19 +230,19 @@ fn describe_verification(
             unverified_files.join(", ")
         )
     });
-    let redacted = evidence.not_proven().join("; ");
+    let redacted = evidence.describe_redactions().join("; ");
     if !redacted.is_empty() {
         lines.push(format!(
             "NOT verified: the type and content of these redacted records rely on the preparer: {redacted}."
         ));
     }
-    if evidence.counts.bare > 0 && evidence.setup.with_text {
+    if evidence.counts.stripped > 0 && evidence.options.with_text {
         lines.push(format!(
             "NOT verified: {} records lack their SQL text and values. Compare this number with the lake's table `erasures`.",
-            evidence.counts.bare
+            evidence.counts.stripped
         ));
     }
-    let key = match (has_key, evidence.seals.key.is_some()) {
+    let key = match (has_key, evidence.checkpoints.key.is_some()) {
         (true, _) => "The signatures match the key that you provided.",
         (false, true) => {
             "The key came from the pack. Use --key FILE to check against a key that you trust."

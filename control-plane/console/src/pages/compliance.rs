@@ -61,11 +61,16 @@ impl ComplianceQuery {
             PageError::invalid("the framework must be soc2, fedramp or nist-800-53")
         })?;
         let day = |text: &str| {
-            (!text.is_empty()).then(|| parse_time(text).map(|at| Moment::at(at).day())).transpose()
+            (!text.is_empty())
+                .then(|| parse_time(text).map(|at| Moment::from_micros(at).start_of_day()))
+                .transpose()
         };
-        let from = day(&self.from)?.unwrap_or(Moment::at(now - DEFAULT_PERIOD).day());
+        let from =
+            day(&self.from)?.unwrap_or(Moment::from_micros(now - DEFAULT_PERIOD).start_of_day());
         // The form names the last day of the period, which may not be over.
-        let to = day(&self.to)?.map(|last| last.plus(time::DAY)).filter(|end| end.micros() <= now);
+        let to = day(&self.to)?
+            .map(|last| last.plus_micros(time::DAY))
+            .filter(|end| end.micros() <= now);
         if from.micros() >= to.map_or(now, Moment::micros) {
             return Err(PageError::invalid(
                 "The first day must not be in the future or after the last day.",
@@ -84,7 +89,7 @@ impl ComplianceQuery {
 }
 
 fn last_day(options: &PackOptions) -> String {
-    options.to.map(|end| end.plus(-time::DAY).short()).unwrap_or_default()
+    options.to.map(|end| end.plus_micros(-time::DAY).short()).unwrap_or_default()
 }
 
 fn page_url(options: &PackOptions, framework: &str) -> String {

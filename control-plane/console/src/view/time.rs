@@ -10,7 +10,7 @@ pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// Formats microseconds since the Unix epoch as `2026-07-01T09:30:15`, in UTC.
 pub(crate) fn format_iso(micros: i64) -> String {
-    Moment::at(micros).to_string().chars().take(19).collect()
+    Moment::from_micros(micros).to_string().chars().take(19).collect()
 }
 
 /// Renders a time, given in microseconds since the Unix epoch.

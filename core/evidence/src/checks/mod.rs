@@ -38,7 +38,7 @@ pub struct TestDefinition {
     /// The table that the test reads.
     pub population: &'static str,
     /// SQL that counts the population. An empty population does not pass.
-    pub cases: &'static str,
+    pub count_sql: &'static str,
     /// SQL that returns one row per item found.
     pub sql: &'static str,
     run: fn(&PopulationTables) -> TestFindings,
@@ -87,7 +87,7 @@ pub const OF_LEAVERS: [&str; 2] = ["leaver-disabled", "leaver-silent"];
 pub(crate) const EMERGENCY_ACCESS: &str = "emergency_access";
 
 /// Counts the rows that satisfy `is_case` and collects their items.
-fn among<'t, R: 't>(
+fn collect_findings<'t, R: 't>(
     rows: impl IntoIterator<Item = &'t R>,
     is_case: impl Fn(&R) -> bool,
     item: impl Fn(&R) -> Option<String>,
@@ -101,23 +101,23 @@ fn among<'t, R: 't>(
 }
 
 /// Returns true if two comma-separated lists have a common member.
-fn meet(one: &str, other: &str) -> bool {
+fn lists_intersect(one: &str, other: &str) -> bool {
     one.split(',').any(|member| other.split(',').any(|its| its == member))
 }
 
-fn forwarded(row: &StatementRow) -> bool {
+fn is_forwarded(row: &StatementRow) -> bool {
     &*row.effect == "forwarded"
 }
 
-fn observed(row: &StatementRow) -> bool {
-    forwarded(row) && meet(&row.rules, "observe.hold,observe.refusal")
+fn passed_in_observe_mode(row: &StatementRow) -> bool {
+    is_forwarded(row) && lists_intersect(&row.rules, "observe.hold,observe.refusal")
 }
 
 fn is_protected(row: &StatementRow) -> bool {
     writ_model::config::is_protected(&row.environment, row.protected)
 }
 
-pub(crate) fn seen_in_clear(row: &AccessRow) -> bool {
+pub(crate) fn is_unmasked_read(row: &AccessRow) -> bool {
     &*row.effect == "forwarded" && row.tag.is_some() && !row.masked
 }
 
@@ -126,46 +126,47 @@ fn is_enabled(row: &AccountRow) -> bool {
 }
 
 /// Returns true if the server's count can be compared with the edges' count.
-pub(crate) fn is_told(row: &ServerDay) -> bool {
+pub(crate) fn is_reconcilable(row: &ServerDay) -> bool {
     row.counter_reset == Some(false) && row.counted_by_server >= row.opened_by_edges
 }
 
-pub(crate) fn place_of(row: &ServerDay) -> String {
+pub(crate) fn database_day_label(row: &ServerDay) -> String {
     format!("{} {}", row.database, row.day)
 }
 
-fn id_of(row: &StatementRow) -> Option<String> {
+fn statement_id(row: &StatementRow) -> Option<String> {
     Some(row.statement_id.to_string())
 }
 
-fn held_until_approved(tables: &PopulationTables) -> TestFindings {
+fn check_held_until_approved(tables: &PopulationTables) -> TestFindings {
     let granted: HashMap<&str, Option<Moment>> =
         tables.approvals.iter().map(|a| (&*a.approval_id, a.granted_at)).collect();
     let before = |row: &StatementRow| {
         let approval = row.approval_id.as_deref().and_then(|id| granted.get(id).copied());
         approval.flatten().is_some_and(|granted| granted <= row.time)
     };
-    let item = |row: &StatementRow| id_of(row).filter(|_| forwarded(row) && !before(row));
-    among(&tables.statements, |row| &*row.decision == "hold", item)
+    let item = |row: &StatementRow| statement_id(row).filter(|_| is_forwarded(row) && !before(row));
+    collect_findings(&tables.statements, |row| &*row.decision == "hold", item)
 }
 
-fn four_eyes(tables: &PopulationTables) -> TestFindings {
+fn check_four_eyes(tables: &PopulationTables) -> TestFindings {
     let is_case = |it: &ApprovalRow| it.granted_at.is_some() && it.confirmation_only != Some(true);
-    among(&tables.approvals, is_case, |row| {
+    collect_findings(&tables.approvals, is_case, |row| {
         let approvers = row.approved_by.as_deref().unwrap_or_default();
         let requesters = format!("{},{}", row.actor_user, row.on_behalf_of);
-        (approvers.is_empty() || meet(approvers, &requesters)).then(|| row.approval_id.to_string())
+        (approvers.is_empty() || lists_intersect(approvers, &requesters))
+            .then(|| row.approval_id.to_string())
     })
 }
 
-fn rules_then_data(tables: &PopulationTables) -> TestFindings {
+fn find_change_then_read(tables: &PopulationTables) -> TestFindings {
     // Only each user's last unmasked access matters.
     let mut last: HashMap<&SharedStr, Moment> = HashMap::new();
-    for read in tables.access.iter().filter(|row| seen_in_clear(row)) {
+    for read in tables.access.iter().filter(|row| is_unmasked_read(row)) {
         let known = last.entry(&read.actor_user).or_insert(read.time);
         *known = read.time.max(*known);
     }
-    among(
+    collect_findings(
         &tables.rule_changes,
         |_| true,
         |change| {
@@ -175,7 +176,7 @@ fn rules_then_data(tables: &PopulationTables) -> TestFindings {
     )
 }
 
-fn guessing(tables: &PopulationTables) -> TestFindings {
+fn find_failed_login_bursts(tables: &PopulationTables) -> TestFindings {
     let mut bursts: BTreeMap<(&str, i64), i64> = BTreeMap::new();
     for refused in &tables.connections_refused {
         let hour = refused.time.micros() / HOUR_US;
@@ -195,10 +196,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Completeness,
         title: "No audit records were lost",
         population: "streams",
-        cases: "SELECT count(*) AS cases FROM streams",
+        count_sql: "SELECT count(*) AS cases FROM streams",
         sql: "SELECT source AS item FROM streams WHERE lost > 0 OR records <> last_seq - first_seq + 1",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.streams,
                 |_| true,
                 |row| {
@@ -213,12 +214,14 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Completeness,
         title: "Every gateway reported through the end of the period",
         population: "streams",
-        cases: "SELECT count(*) AS cases FROM streams WHERE reaches_period_end IS NOT NULL",
+        count_sql: "SELECT count(*) AS cases FROM streams WHERE reaches_period_end IS NOT NULL",
         sql: "SELECT source AS item FROM streams WHERE reaches_period_end = FALSE",
         run: |tables| {
             let is_edge = |row: &crate::tables::StreamRow| row.reaches_period_end.is_some();
             let late = |row: &crate::tables::StreamRow| row.reaches_period_end == Some(false);
-            among(&tables.streams, is_edge, |row| late(row).then(|| row.source.to_string()))
+            collect_findings(&tables.streams, is_edge, |row| {
+                late(row).then(|| row.source.to_string())
+            })
         },
     },
     TestDefinition {
@@ -226,12 +229,14 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Completeness,
         title: "Every statement has a recorded outcome",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.time < s.outcome_before",
+        count_sql: "SELECT count(*) AS cases FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.time < s.outcome_before",
         sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.ended_at IS NULL AND st.time < s.outcome_before",
         run: |tables| {
             let before = tables.settings.outcome_before;
-            let is_case = |row: &StatementRow| forwarded(row) && row.time < before;
-            among(&tables.statements, is_case, |row| id_of(row).filter(|_| row.ended_at.is_none()))
+            let is_case = |row: &StatementRow| is_forwarded(row) && row.time < before;
+            collect_findings(&tables.statements, is_case, |row| {
+                statement_id(row).filter(|_| row.ended_at.is_none())
+            })
         },
     },
     TestDefinition {
@@ -239,11 +244,13 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Completeness,
         title: "No connections bypassed Writ",
         population: "server_sessions",
-        cases: "SELECT count(*) AS cases FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges",
+        count_sql: "SELECT count(*) AS cases FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges",
         sql: "SELECT database || ' ' || day AS item FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server > opened_by_edges",
         run: |tables| {
             let more = |row: &ServerDay| row.counted_by_server > row.opened_by_edges;
-            among(&tables.server_sessions, is_told, |row| more(row).then(|| place_of(row)))
+            collect_findings(&tables.server_sessions, is_reconcilable, |row| {
+                more(row).then(|| database_day_label(row))
+            })
         },
     },
     TestDefinition {
@@ -251,10 +258,14 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Completeness,
         title: "Connection counters are reliable for every day",
         population: "server_sessions",
-        cases: "SELECT count(*) AS cases FROM server_sessions",
+        count_sql: "SELECT count(*) AS cases FROM server_sessions",
         sql: "SELECT database || ' ' || day AS item FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges",
         run: |tables| {
-            among(&tables.server_sessions, |_| true, |row| (!is_told(row)).then(|| place_of(row)))
+            collect_findings(
+                &tables.server_sessions,
+                |_| true,
+                |row| (!is_reconcilable(row)).then(|| database_day_label(row)),
+            )
         },
     },
     TestDefinition {
@@ -262,11 +273,13 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Denied statements did not run",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE decision = 'deny'",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE decision = 'deny'",
         sql: "SELECT statement_id AS item FROM statements WHERE decision = 'deny' AND effect = 'forwarded'",
         run: |tables| {
             let denied = |row: &StatementRow| &*row.decision == "deny";
-            among(&tables.statements, denied, |row| id_of(row).filter(|_| forwarded(row)))
+            collect_findings(&tables.statements, denied, |row| {
+                statement_id(row).filter(|_| is_forwarded(row))
+            })
         },
     },
     TestDefinition {
@@ -274,37 +287,41 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Approval is obtained before execution",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE decision = 'hold'",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE decision = 'hold'",
         sql: "SELECT st.statement_id AS item FROM statements st LEFT JOIN approvals a ON a.approval_id = st.approval_id WHERE st.decision = 'hold' AND st.effect = 'forwarded' AND (a.granted_at IS NULL OR a.granted_at > st.time)",
-        run: held_until_approved,
+        run: check_held_until_approved,
     },
     TestDefinition {
         id: "observe-mode",
         kind: TestKind::Exception,
         title: "Approval rules are enforced, and not only observed",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(rules, ','), string_to_array('observe.hold,observe.refusal', ','))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(rules, ','), string_to_array('observe.hold,observe.refusal', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(rules, ','), string_to_array('observe.hold,observe.refusal', ','))",
-        run: |tables| among(&tables.statements, observed, |row| Some(row.statement_id.to_string())),
+        run: |tables| {
+            collect_findings(&tables.statements, passed_in_observe_mode, |row| {
+                Some(row.statement_id.to_string())
+            })
+        },
     },
     TestDefinition {
         id: "four-eyes",
         kind: TestKind::Exception,
         title: "Approvers are independent of requesters",
         population: "approvals",
-        cases: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE",
+        count_sql: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE",
         sql: "SELECT approval_id AS item FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE AND (coalesce(approved_by, '') = '' OR array_has_any(string_to_array(approved_by, ','), string_to_array(actor_user || ',' || coalesce(on_behalf_of, ''), ',')))",
-        run: four_eyes,
+        run: check_four_eyes,
     },
     TestDefinition {
         id: "ran-as-approved",
         kind: TestKind::Exception,
         title: "Statements ran exactly as approved",
         population: "approval_uses",
-        cases: "SELECT count(*) AS cases FROM approval_uses",
+        count_sql: "SELECT count(*) AS cases FROM approval_uses",
         sql: "SELECT DISTINCT approval_id || ' ' || session_id AS item FROM approval_uses WHERE coalesce(approved_digest, '') <> coalesce(used_digest, '')",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.approval_uses,
                 |_| true,
                 |row| {
@@ -319,17 +336,19 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Destructive changes in protected environments are approved",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
                 is_protected(row)
-                    && forwarded(row)
-                    && meet(&row.statement_kinds, "drop,truncate,alter")
+                    && is_forwarded(row)
+                    && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
             };
             let unapproved =
                 |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();
-            among(&tables.statements, is_case, |row| id_of(row).filter(|_| unapproved(row)))
+            collect_findings(&tables.statements, is_case, |row| {
+                statement_id(row).filter(|_| unapproved(row))
+            })
         },
     },
     TestDefinition {
@@ -337,11 +356,11 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Terminated users are disabled on time",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
+        count_sql: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.left_at IS NOT NULL AND (a.disabled_at IS NULL OR a.hours_to_disable > s.leaver_hours)",
         run: |tables| {
             let hours = tables.settings.leaver_hours;
-            among(
+            collect_findings(
                 &tables.accounts,
                 |row| row.left_at.is_some(),
                 |row| {
@@ -357,10 +376,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Terminated users did not connect",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
+        count_sql: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
         sql: "SELECT principal AS item FROM accounts WHERE sessions_after_leaving > 0",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.accounts,
                 |row| row.left_at.is_some(),
                 |row| (row.sessions_after_leaving > 0).then(|| row.principal.to_string()),
@@ -372,11 +391,11 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Enabled accounts are not dormant",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts WHERE state_at_end = 'enabled'",
+        count_sql: "SELECT count(*) AS cases FROM accounts WHERE state_at_end = 'enabled'",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND coalesce(a.idle_days, 999999) > s.dormant_days",
         run: |tables| {
             let days = tables.settings.dormant_days;
-            among(&tables.accounts, is_enabled, |row| {
+            collect_findings(&tables.accounts, is_enabled, |row| {
                 let unused = row.idle_days.is_none_or(|idle| idle > days);
                 unused.then(|| row.principal.to_string())
             })
@@ -387,14 +406,14 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Accounts are reviewed periodically",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND epoch_us(s.period_end) - epoch_us(a.added_at) >= (s.review_days + 1) * 86400000000",
+        count_sql: "SELECT count(*) AS cases FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND epoch_us(s.period_end) - epoch_us(a.added_at) >= (s.review_days + 1) * 86400000000",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND coalesce(a.review_age_days, 999999) > s.review_days",
         run: |tables| {
             let days = tables.settings.review_days;
             // An account younger than the interval is not due yet, so it is no evidence of a review.
             let age_days =
-                |row: &AccountRow| tables.settings.period_end.since(row.added_at) / DAY_US;
-            among(
+                |row: &AccountRow| tables.settings.period_end.micros_since(row.added_at) / DAY_US;
+            collect_findings(
                 &tables.accounts,
                 |row| is_enabled(row) && age_days(row) > days,
                 |row| {
@@ -409,10 +428,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Every AI agent has a named sponsor",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts WHERE kind = 'agent'",
+        count_sql: "SELECT count(*) AS cases FROM accounts WHERE kind = 'agent'",
         sql: "SELECT principal AS item FROM accounts WHERE kind = 'agent' AND coalesce(on_behalf_of, '') = ''",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.accounts,
                 |row| &*row.kind == "agent",
                 |row| row.on_behalf_of.is_empty().then(|| row.principal.to_string()),
@@ -424,10 +443,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Users did not change their own access",
         population: "account_changes",
-        cases: "SELECT count(*) AS cases FROM account_changes",
+        count_sql: "SELECT count(*) AS cases FROM account_changes",
         sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject AND kind NOT IN ('emergency_access', 'access_revoked')",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.account_changes,
                 |_| true,
                 |row| {
@@ -443,12 +462,14 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Every statement is attributed to an account",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded'",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded'",
         sql: "SELECT statement_id AS item FROM statements WHERE effect = 'forwarded' AND coalesce(actor_user, '') = ''",
         run: |tables| {
             let nobody =
                 |row: &StatementRow| row.actor_user.as_deref().unwrap_or_default().is_empty();
-            among(&tables.statements, forwarded, |row| id_of(row).filter(|_| nobody(row)))
+            collect_findings(&tables.statements, is_forwarded, |row| {
+                statement_id(row).filter(|_| nobody(row))
+            })
         },
     },
     sessions::ENCRYPTED,
@@ -460,7 +481,7 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Unmasked reads of sensitive data",
         population: "access",
-        cases: "SELECT count(*) AS cases FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL",
+        count_sql: "SELECT count(*) AS cases FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL",
         sql: "SELECT DISTINCT actor_user || ' ' || database || '.' || relation_name || '.' || column_name AS item FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE",
         run: |tables| {
             let is_case = |row: &AccessRow| {
@@ -470,7 +491,7 @@ pub const CHECKS: &[TestDefinition] = &[
                 let AccessRow { actor_user, database, relation_name, column_name, .. } = row;
                 format!("{actor_user} {database}.{relation_name}.{column_name}")
             };
-            among(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
+            collect_findings(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
         },
     },
     TestDefinition {
@@ -478,10 +499,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Emergency access",
         population: "account_changes",
-        cases: "SELECT count(*) AS cases FROM account_changes WHERE kind = 'emergency_access'",
+        count_sql: "SELECT count(*) AS cases FROM account_changes WHERE kind = 'emergency_access'",
         sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE kind = 'emergency_access'",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.account_changes,
                 |row| &*row.kind == EMERGENCY_ACCESS,
                 |row| Some(row.event_seq.to_string()),
@@ -493,25 +514,25 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Configuration changes followed by unmasked access",
         population: "rule_changes",
-        cases: "SELECT count(*) AS cases FROM rule_changes",
+        count_sql: "SELECT count(*) AS cases FROM rule_changes",
         sql: "SELECT DISTINCT CAST(r.event_seq AS varchar) AS item FROM rule_changes r JOIN (SELECT actor_user, max(time) AS last FROM access WHERE effect = 'forwarded' AND tag IS NOT NULL AND masked = FALSE GROUP BY actor_user) a ON a.actor_user = r.actor AND a.last > r.time",
-        run: rules_then_data,
+        run: find_change_then_read,
     },
     TestDefinition {
         id: "by-hand",
         kind: TestKind::Review,
         title: "Manual schema changes in protected environments",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
                 is_protected(row)
-                    && forwarded(row)
-                    && meet(&row.statement_kinds, "create,alter,drop,truncate")
+                    && is_forwarded(row)
+                    && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
             };
-            among(&tables.statements, is_case, |row| {
-                id_of(row).filter(|_| &*row.actor_kind == "user")
+            collect_findings(&tables.statements, is_case, |row| {
+                statement_id(row).filter(|_| &*row.actor_kind == "user")
             })
         },
     },
@@ -520,15 +541,15 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Bulk data retrieval",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
         sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.rows >= s.bulk_rows AND array_has_any(string_to_array(st.statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
         run: |tables| {
             let many = tables.settings.bulk_rows;
             let is_case = |row: &StatementRow| {
-                forwarded(row) && meet(&row.statement_kinds, "select,copy_out,cursor")
+                is_forwarded(row) && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
             };
-            among(&tables.statements, is_case, |row| {
-                id_of(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))
+            collect_findings(&tables.statements, is_case, |row| {
+                statement_id(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))
             })
         },
     },
@@ -537,20 +558,20 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Repeated failed logins",
         population: "connections_refused",
-        cases: "SELECT count(*) AS cases FROM connections_refused",
+        count_sql: "SELECT count(*) AS cases FROM connections_refused",
         sql: "SELECT DISTINCT claimed_user AS item FROM (SELECT c.claimed_user, count(*) AS refused FROM connections_refused c GROUP BY c.claimed_user, date_trunc('hour', c.time)) hours CROSS JOIN settings s WHERE refused >= s.refused_burst",
-        run: guessing,
+        run: find_failed_login_bursts,
     },
     TestDefinition {
         id: "no-other-way-in",
         kind: TestKind::Review,
         title: "Database roles that can log in directly",
         population: "server_roles",
-        cases: "SELECT count(*) AS cases FROM server_roles WHERE can_login = TRUE",
+        count_sql: "SELECT count(*) AS cases FROM server_roles WHERE can_login = TRUE",
         sql: "SELECT DISTINCT database || ' ' || role AS item FROM server_roles WHERE can_login = TRUE AND used_by_writ = FALSE",
         run: |tables| {
             let item = |row: &ServerRole| format!("{} {}", row.database, row.role);
-            among(
+            collect_findings(
                 &tables.server_roles,
                 |row| row.can_login,
                 |row| (!row.used_by_writ).then(|| item(row)),
@@ -562,10 +583,10 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Denied administrative commands",
         population: "refused_commands",
-        cases: "SELECT count(*) AS cases FROM refused_commands",
+        count_sql: "SELECT count(*) AS cases FROM refused_commands",
         sql: "SELECT DISTINCT actor || ' ' || command AS item FROM refused_commands",
         run: |tables| {
-            among(
+            collect_findings(
                 &tables.refused_commands,
                 |_| true,
                 |row| Some(format!("{} {}", row.actor, row.command)),
@@ -577,15 +598,17 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Review,
         title: "Access to the audit log",
         population: "record_reads",
-        cases: "SELECT count(*) AS cases FROM record_reads",
+        count_sql: "SELECT count(*) AS cases FROM record_reads",
         sql: "SELECT DISTINCT reader AS item FROM record_reads",
-        run: |tables| among(&tables.record_reads, |_| true, |row| Some(row.reader.to_string())),
+        run: |tables| {
+            collect_findings(&tables.record_reads, |_| true, |row| Some(row.reader.to_string()))
+        },
     },
 ];
 
 /// Returns a test's SQL file: the title, the population query and the item query.
 #[must_use]
-pub fn file(check: &TestDefinition) -> String {
-    let TestDefinition { title, cases, sql, .. } = check;
+pub fn render_sql_file(check: &TestDefinition) -> String {
+    let TestDefinition { title, count_sql: cases, sql, .. } = check;
     format!("-- {title}\n{cases};\n{sql};\n")
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use writ_audit::record::SessionControls;
 
-use super::{TestDefinition, TestFindings, TestKind, among, meet};
+use super::{TestDefinition, TestFindings, TestKind, collect_findings, lists_intersect};
 use crate::framework::Framework;
 use crate::tables::{PopulationTables, SessionRow};
 
@@ -34,7 +34,7 @@ impl From<&SessionControls> for SessionControlColumns {
 }
 
 impl SessionControlColumns {
-    pub(crate) fn ended_after(&mut self, seconds: i64) {
+    pub(crate) fn record_overrun(&mut self, seconds: i64) {
         self.overrun_seconds =
             self.max_session_seconds.filter(|it| *it > 0).map(|limit| (seconds - limit).max(0));
     }
@@ -42,12 +42,12 @@ impl SessionControlColumns {
 
 const USER_SESSIONS: &str = "SELECT count(*) AS cases FROM sessions WHERE notice_sent IS NOT NULL";
 
-fn among_users(
+fn check_user_sessions(
     tables: &PopulationTables,
     fails: fn(&SessionControlColumns) -> bool,
 ) -> TestFindings {
     let is_case = |row: &SessionRow| row.controls.iter().any(|it| it.notice_sent.is_some());
-    among(&tables.sessions, is_case, |row| {
+    collect_findings(&tables.sessions, is_case, |row| {
         row.controls.iter().any(fails).then(|| row.session_id.to_string())
     })
 }
@@ -57,10 +57,10 @@ pub(super) const ENCRYPTED: TestDefinition = TestDefinition {
     kind: TestKind::Exception,
     title: "Client connections are encrypted",
     population: "sessions",
-    cases: "SELECT count(*) AS cases FROM sessions",
+    count_sql: "SELECT count(*) AS cases FROM sessions",
     sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE",
     run: |tables| {
-        among(
+        collect_findings(
             &tables.sessions,
             |_| true,
             |row| (row.tls != Some(true)).then(|| row.session_id.to_string()),
@@ -73,11 +73,11 @@ pub(super) const SECOND_FACTOR: TestDefinition = TestDefinition {
     kind: TestKind::Exception,
     title: "Users log in with a second factor",
     population: "sessions",
-    cases: USER_SESSIONS,
+    count_sql: USER_SESSIONS,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent IS NOT NULL AND NOT array_has_any(string_to_array(login_methods, ','), string_to_array('mfa', ',')) AND NOT (array_has_any(string_to_array(login_methods, ','), string_to_array('pwd,pin,fpt,face', ',')) AND array_has_any(string_to_array(login_methods, ','), string_to_array('otp,hwk,swk,sc,sms,tel', ',')))",
     run: |tables| {
-        among_users(tables, |it| {
-            let has = |any| meet(it.login_methods.as_deref().unwrap_or_default(), any);
+        check_user_sessions(tables, |it| {
+            let has = |any| lists_intersect(it.login_methods.as_deref().unwrap_or_default(), any);
             !(has("mfa") || (has("pwd,pin,fpt,face") && has("otp,hwk,swk,sc,sms,tel")))
         })
     },
@@ -88,10 +88,10 @@ pub(super) const TIME_LIMITS: TestDefinition = TestDefinition {
     kind: TestKind::Exception,
     title: "User sessions end automatically",
     population: "sessions",
-    cases: USER_SESSIONS,
+    count_sql: USER_SESSIONS,
     sql: "SELECT session_id AS item FROM sessions WHERE idle_timeout_seconds = 0 OR max_session_seconds = 0 OR overrun_seconds > 60",
     run: |tables| {
-        among_users(tables, |it| {
+        check_user_sessions(tables, |it| {
             [it.idle_timeout_seconds, it.max_session_seconds].contains(&Some(0))
                 || it.overrun_seconds > Some(60)
         })
@@ -103,13 +103,13 @@ pub(super) const NOTICE: TestDefinition = TestDefinition {
     kind: TestKind::Exception,
     title: "Users get a notice at login",
     population: "sessions",
-    cases: USER_SESSIONS,
+    count_sql: USER_SESSIONS,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent = FALSE",
-    run: |tables| among_users(tables, |it| it.notice_sent == Some(false)),
+    run: |tables| check_user_sessions(tables, |it| it.notice_sent == Some(false)),
 };
 
 /// Returns false for a test whose control `framework` does not have. SOC 2 prescribes none of these three.
-pub(crate) fn applies(test: &TestDefinition, framework: Framework) -> bool {
+pub(crate) fn applies_to_framework(test: &TestDefinition, framework: Framework) -> bool {
     framework != Framework::Soc2
         || ![SECOND_FACTOR.id, TIME_LIMITS.id, NOTICE.id].contains(&test.id)
 }

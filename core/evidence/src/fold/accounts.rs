@@ -1,12 +1,12 @@
-//! Builds the `accounts` table, including when terminated users were disabled.
+//! Builds the `account_rows` table, including when terminated users were disabled.
 
 use std::collections::BTreeMap;
 
 use super::sessions::SessionFold;
-use super::{TimedEvent, field, list};
+use super::{TimedEvent, str_at, strings_at};
 use crate::moment::{DAY_US, HOUR_US, Moment};
 use crate::tables::{AccountRow, PeriodSettings};
-use crate::text::{StringInterner, joined};
+use crate::text::{StringInterner, join_commas};
 
 /// The history of one account.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ struct AccountHistory {
 
 impl AccountHistory {
     /// Returns when the account was disabled, if it was still disabled at `end`.
-    fn shut_at(&self, end: Moment) -> Option<Moment> {
+    fn disabled_since(&self, end: Moment) -> Option<Moment> {
         let lasted = |(from, to): &&(Moment, Option<Moment>)| {
             *from < end && to.is_none_or(|enabled| enabled >= end)
         };
@@ -35,7 +35,7 @@ impl AccountHistory {
 #[derive(Debug)]
 pub(super) struct AccountHistories(BTreeMap<String, AccountHistory>);
 
-pub(super) fn lives(events: &[TimedEvent]) -> AccountHistories {
+pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
     let mut lives: BTreeMap<String, AccountHistory> = BTreeMap::new();
     for event in events {
         let kind = event.body.kind.as_str();
@@ -43,7 +43,7 @@ pub(super) fn lives(events: &[TimedEvent]) -> AccountHistories {
             let payload = event.payload();
             let accounts = payload.pointer("/accounts").and_then(serde_json::Value::as_array);
             for account in accounts.into_iter().flatten() {
-                let life = lives.get_mut(field(account, "/id"));
+                let life = lives.get_mut(str_at(account, "/id"));
                 life.into_iter().for_each(|life| life.reviewed.push(event.at));
             }
             continue;
@@ -57,20 +57,22 @@ pub(super) fn lives(events: &[TimedEvent]) -> AccountHistories {
             let life = AccountHistory {
                 added_at: event.at,
                 added_by: event.body.actor.clone(),
-                groups: joined(list(&payload, "/principal/groups")),
-                on_behalf_of: field(&payload, "/principal/on_behalf_of").to_owned(),
+                groups: join_commas(strings_at(&payload, "/principal/groups")),
+                on_behalf_of: str_at(&payload, "/principal/on_behalf_of").to_owned(),
                 reviewed: Vec::new(),
                 disabled: is_disabled.then_some((event.at, None)).into_iter().collect(),
             };
-            lives.insert(field(&payload, "/principal/id").to_owned(), life);
+            lives.insert(str_at(&payload, "/principal/id").to_owned(), life);
             continue;
         }
-        let Some(life) = lives.get_mut(field(&payload, "/id")) else { continue };
+        let Some(life) = lives.get_mut(str_at(&payload, "/id")) else { continue };
         let shut = life.disabled.last_mut().filter(|(_, enabled)| enabled.is_none());
         match (kind, shut) {
             ("principal_disabled", None) => life.disabled.push((event.at, None)),
             ("principal_enabled", Some(shut)) => shut.1 = Some(event.at),
-            ("principal_groups_set", _) => life.groups = joined(list(&payload, "/groups")),
+            ("principal_groups_set", _) => {
+                life.groups = join_commas(strings_at(&payload, "/groups"))
+            }
             _ => {}
         }
     }
@@ -78,7 +80,7 @@ pub(super) fn lives(events: &[TimedEvent]) -> AccountHistories {
 }
 
 /// Returns one row per account created before the period ended.
-pub(super) fn accounts(
+pub(super) fn account_rows(
     lives: &AccountHistories,
     sessions: &SessionFold<'_>,
     settings: &PeriodSettings,
@@ -86,39 +88,41 @@ pub(super) fn accounts(
 ) -> Vec<AccountRow> {
     let end = settings.period_end;
     let mut row = |(principal, life): (&String, &AccountHistory)| {
-        let leaver = sessions.gone().find(principal).filter(|leaver| leaver.left < end);
+        let leaver = sessions.leavers().find(principal).filter(|leaver| leaver.left < end);
         // A rehired user had to stay disabled only until the return date.
         let until = leaver.and_then(|leaver| leaver.returned).map_or(end, |back| back.min(end));
-        let shut_at = life.shut_at(until);
+        let shut_at = life.disabled_since(until);
         let enabled = life.disabled.iter().filter_map(|(_, enabled)| *enabled);
         let enabled = enabled.filter(|enabled| *enabled < end).max();
-        let used = [Some(life.added_at), enabled, sessions.last(principal, end)];
+        let used = [Some(life.added_at), enabled, sessions.last_session_before(principal, end)];
         let used = used.into_iter().flatten().max().unwrap_or(end);
         let hours = |left: Moment, shut: Moment| {
-            let taken = shut.since(left).max(0);
+            let taken = shut.micros_since(left).max(0);
             taken / HOUR_US + i64::from(taken % HOUR_US > 0)
         };
         let reviewed = life.reviewed.iter().rfind(|at| **at < end).copied();
-        let after = |left| sessions.between(principal, left, until);
+        let after = |left| sessions.count_leaver_sessions(principal, left, until);
         AccountRow {
-            principal: names.get(principal),
-            kind: names.get(principal.split(':').next().unwrap_or_default()),
-            groups: names.get(&life.groups),
-            on_behalf_of: names.get(&life.on_behalf_of),
-            state_at_end: names.get(if life.shut_at(end).is_some() {
+            principal: names.intern(principal),
+            kind: names.intern(principal.split(':').next().unwrap_or_default()),
+            groups: names.intern(&life.groups),
+            on_behalf_of: names.intern(&life.on_behalf_of),
+            state_at_end: names.intern(if life.disabled_since(end).is_some() {
                 "disabled"
             } else {
                 "enabled"
             }),
             added_at: life.added_at,
-            added_by: names.get(&life.added_by),
+            added_by: names.intern(&life.added_by),
             disabled_at: shut_at,
-            idle_days: Some(end.since(used).max(0) / DAY_US),
+            idle_days: Some(end.micros_since(used).max(0) / DAY_US),
             left_at: leaver.map(|leaver| leaver.left),
             hours_to_disable: leaver.and_then(|leaver| Some(hours(leaver.left, shut_at?))),
             sessions_after_leaving: leaver
                 .map_or(0, |leaver| i64::try_from(after(leaver.left)).unwrap_or(i64::MAX)),
-            review_age_days: Some(end.since(reviewed.unwrap_or(life.added_at)).max(0) / DAY_US),
+            review_age_days: Some(
+                end.micros_since(reviewed.unwrap_or(life.added_at)).max(0) / DAY_US,
+            ),
         }
     };
     lives.0.iter().filter(|(_, life)| life.added_at < end).map(&mut row).collect()

@@ -1,13 +1,13 @@
-//! Builds the `approvals` and `approval_uses` tables.
+//! Builds the `approval_rows` and `approval_uses` tables.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use super::{TimedEvent, field, list, some};
+use super::{TimedEvent, non_empty, str_at, strings_at};
 use crate::moment::Moment;
 use crate::tables::{ApprovalRow, ApprovalUse, PeriodSettings};
-use crate::text::{SharedStr, StringInterner, joined};
+use crate::text::{SharedStr, StringInterner, join_commas};
 
 /// An approval and the time of its last event.
 struct TrackedApproval {
@@ -15,7 +15,7 @@ struct TrackedApproval {
     approved_by: BTreeSet<String>,
     /// True if the requester acts for somebody, and the rule asks for no approver.
     is_confirmation_enough: bool,
-    last: Moment,
+    last_event_at: Moment,
 }
 
 /// The session and request digest of a waiting statement.
@@ -25,50 +25,54 @@ struct WaitingStatement {
 }
 
 /// Converts a JSON array of bytes to hexadecimal.
-fn digest(value: Option<&Value>) -> Option<SharedStr> {
+fn json_bytes_to_hex(value: Option<&Value>) -> Option<SharedStr> {
     let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
     let bytes: Option<Vec<u8>> = value?.as_array()?.iter().map(byte).collect();
     Some(hex::encode(bytes?).into())
 }
 
-fn asked(value: &Value, path: &str) -> (String, WaitingStatement) {
+fn parse_waiting_statement(value: &Value, path: &str) -> (String, WaitingStatement) {
     let part = |name: &str| format!("{path}/{name}");
     let asked = WaitingStatement {
-        session: field(value, &part("session")).into(),
-        digest: digest(value.pointer(&part("binding_digest"))),
+        session: str_at(value, &part("session")).into(),
+        digest: json_bytes_to_hex(value.pointer(&part("binding_digest"))),
     };
-    (field(value, &part("idempotency_key")).to_owned(), asked)
+    (str_at(value, &part("idempotency_key")).to_owned(), asked)
 }
 
-fn requested(event: &TimedEvent, payload: &Value, names: &mut StringInterner) -> TrackedApproval {
-    let on_behalf_of = names.list(list(payload, "/request/on_behalf_of"));
+fn approval_from_request(
+    event: &TimedEvent,
+    payload: &Value,
+    names: &mut StringInterner,
+) -> TrackedApproval {
+    let on_behalf_of = names.intern_list(strings_at(payload, "/request/on_behalf_of"));
     let has_no_quorum = payload.pointer("/request/quorum") == Some(&0.into());
     TrackedApproval {
         is_confirmation_enough: has_no_quorum && !on_behalf_of.is_empty(),
         row: ApprovalRow {
-            approval_id: field(payload, "/id").into(),
+            approval_id: str_at(payload, "/id").into(),
             time: event.at,
-            status: names.get("pending"),
-            actor_user: names.get(field(payload, "/request/principal")),
+            status: names.intern("pending"),
+            actor_user: names.intern(str_at(payload, "/request/principal")),
             on_behalf_of,
-            statement_text: some(field(payload, "/request/statement_text")),
+            statement_text: non_empty(str_at(payload, "/request/statement_text")),
             approved_by: None,
             granted_at: None,
             used_at: None,
             confirmation_only: Some(false),
         },
         approved_by: BTreeSet::new(),
-        last: event.at,
+        last_event_at: event.at,
     }
 }
 
 impl TrackedApproval {
     /// Applies an event. A revoked approval stays revoked.
-    fn take(&mut self, event: &TimedEvent, payload: &Value, names: &mut StringInterner) {
-        self.last = event.at;
+    fn apply_event(&mut self, event: &TimedEvent, payload: &Value, names: &mut StringInterner) {
+        self.last_event_at = event.at;
         let status = match event.body.kind.as_str() {
             "approval_voted" if payload.pointer("/vote/approve") == Some(&true.into()) => {
-                self.approved_by.insert(field(payload, "/vote/approver").to_owned());
+                self.approved_by.insert(str_at(payload, "/vote/approver").to_owned());
                 return;
             }
             "approval_confirmed" => {
@@ -91,13 +95,13 @@ impl TrackedApproval {
         };
         let is_over = matches!(&*self.row.status, "revoked") || &*self.row.status == "used";
         if !is_over || status == "revoked" {
-            self.row.status = names.get(status);
+            self.row.status = names.intern(status);
         }
     }
 }
 
 /// Returns the approvals that were active in the period, and their uses.
-pub(super) fn approvals(
+pub(super) fn approval_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
     names: &mut StringInterner,
@@ -108,10 +112,10 @@ pub(super) fn approvals(
     let mut uses = Vec::new();
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
         let payload = event.payload();
-        let id = field(&payload, "/id").to_owned();
+        let id = str_at(&payload, "/id").to_owned();
         match event.body.kind.as_str() {
             "approval_requested" => {
-                let (key, asked) = asked(&payload, "/request");
+                let (key, asked) = parse_waiting_statement(&payload, "/request");
                 waiting.insert(
                     id.clone(),
                     WaitingStatement {
@@ -120,15 +124,15 @@ pub(super) fn approvals(
                     },
                 );
                 waiting.insert(key, asked);
-                known.insert(id, requested(event, &payload, names));
+                known.insert(id, approval_from_request(event, &payload, names));
                 continue;
             }
             "approval_joined" => {
-                let (key, asked) = asked(&payload, "/session");
+                let (key, asked) = parse_waiting_statement(&payload, "/session");
                 waiting.insert(key, asked);
             }
             "approval_used" if event.at >= settings.period_start => {
-                let key = field(&payload, "/key");
+                let key = str_at(&payload, "/key");
                 // Older events have no statement id because an approval had only one session.
                 let asked = waiting.get(if key.is_empty() { id.as_str() } else { key });
                 uses.push(ApprovalUse {
@@ -137,18 +141,19 @@ pub(super) fn approvals(
                     statement_id: key.into(),
                     used_at: event.at,
                     approved_digest: asked.and_then(|asked| asked.digest.clone()),
-                    used_digest: digest(payload.pointer("/binding_digest")),
+                    used_digest: json_bytes_to_hex(payload.pointer("/binding_digest")),
                 });
             }
             _ => {}
         }
         if let Some(known) = known.get_mut(&id) {
-            known.take(event, &payload, names);
+            known.apply_event(event, &payload, names);
         }
     }
-    let in_period = known.into_values().filter(|known| known.last >= settings.period_start);
+    let in_period =
+        known.into_values().filter(|known| known.last_event_at >= settings.period_start);
     let rows = in_period.map(|TrackedApproval { mut row, approved_by, .. }| {
-        row.approved_by = some(&joined(approved_by));
+        row.approved_by = non_empty(&join_commas(approved_by));
         row
     });
     (rows.collect(), uses)

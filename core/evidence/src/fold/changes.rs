@@ -4,13 +4,13 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::{TimedEvent, field, list};
+use super::{TimedEvent, str_at, strings_at};
 use crate::checks::EMERGENCY_ACCESS;
 use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
-use crate::text::{StringInterner, joined};
+use crate::text::{StringInterner, join_commas};
 
 /// Returns the account and configuration changes in the period.
-pub(super) fn changes(
+pub(super) fn change_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
     names: &mut StringInterner,
@@ -19,26 +19,30 @@ pub(super) fn changes(
     let (mut accounts, mut rules) = (Vec::new(), Vec::new());
     for event in events {
         let (kind, payload) = (event.body.kind.as_str(), event.payload());
-        let change = account_change(kind, &payload, &mut groups);
+        let change = parse_account_change(kind, &payload, &mut groups);
         if event.at < settings.period_start {
             continue;
         }
-        let actor = names.get(&event.body.actor);
+        let actor = names.intern(&event.body.actor);
         if let Some((subject, before, after)) = change {
             accounts.push(AccountChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
-                kind: names.get(if is_emergency(kind, &payload) { EMERGENCY_ACCESS } else { kind }),
-                subject: names.get(&subject),
+                kind: names.intern(if is_emergency(kind, &payload) {
+                    EMERGENCY_ACCESS
+                } else {
+                    kind
+                }),
+                subject: names.intern(&subject),
                 actor,
                 before: before.into(),
                 after: after.into(),
             });
-        } else if let Some(summary) = rule_change(kind, &payload) {
+        } else if let Some(summary) = describe_rule_change(kind, &payload) {
             rules.push(RuleChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
-                kind: names.get(kind),
+                kind: names.intern(kind),
                 actor,
                 summary: summary.into(),
             });
@@ -48,7 +52,7 @@ pub(super) fn changes(
 }
 
 /// Returns the commands denied in the period.
-pub(super) fn refused(
+pub(super) fn refused_command_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
     names: &mut StringInterner,
@@ -61,9 +65,9 @@ pub(super) fn refused(
         RefusedCommand {
             time: event.at,
             event_seq: event.body.event_seq,
-            actor: names.get(&event.body.actor),
-            command: names.get(field(&payload, "/command")),
-            reason: field(&payload, "/reason").into(),
+            actor: names.intern(&event.body.actor),
+            command: names.intern(str_at(&payload, "/command")),
+            reason: str_at(&payload, "/reason").into(),
             unnamed: payload.pointer("/unnamed").and_then(Value::as_u64).unwrap_or(0),
         }
     };
@@ -75,28 +79,28 @@ fn is_emergency(kind: &str, payload: &Value) -> bool {
 }
 
 /// Returns the changed account with its old and new value.
-fn account_change(
+fn parse_account_change(
     kind: &str,
     payload: &Value,
     groups: &mut HashMap<String, String>,
 ) -> Option<(String, String, String)> {
-    let id = field(payload, "/id").to_owned();
+    let id = str_at(payload, "/id").to_owned();
     let enabled = |is: bool| if is { "enabled" } else { "disabled" }.to_owned();
     let password = || {
         let number = payload.pointer("/number").and_then(Value::as_u64).unwrap_or_default();
         format!("password {number}")
     };
     let access =
-        || format!("{} under request {}", field(payload, "/group"), field(payload, "/request"));
+        || format!("{} under request {}", str_at(payload, "/group"), str_at(payload, "/request"));
     Some(match kind {
         "principal_added" => {
-            let id = field(payload, "/principal/id").to_owned();
-            let new = joined(list(payload, "/principal/groups"));
+            let id = str_at(payload, "/principal/id").to_owned();
+            let new = join_commas(strings_at(payload, "/principal/groups"));
             groups.insert(id.clone(), new.clone());
             (id, String::new(), new)
         }
         "principal_groups_set" => {
-            let new = joined(list(payload, "/groups"));
+            let new = join_commas(strings_at(payload, "/groups"));
             let before = groups.insert(id.clone(), new.clone()).unwrap_or_default();
             (id, before, new)
         }
@@ -111,40 +115,40 @@ fn account_change(
 }
 
 /// Summarizes a configuration change. Returns `None` for other events.
-fn rule_change(kind: &str, payload: &Value) -> Option<String> {
+fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
     let column = |path: &str| {
-        let part = |name: &str| field(payload, &format!("{path}/{name}")).to_owned();
-        let database = field(payload, "/database");
+        let part = |name: &str| str_at(payload, &format!("{path}/{name}")).to_owned();
+        let database = str_at(payload, "/database");
         format!("{database} {}.{}.{}", part("schema"), part("relation"), part("column"))
     };
     let count = |path: &str| payload.pointer(path).and_then(Value::as_array).map_or(0, Vec::len);
     Some(match kind {
         "policies_applied" => {
             let files = payload.pointer("/files").and_then(Value::as_array);
-            joined(files.into_iter().flatten().map(|file| field(file, "/name")))
+            join_commas(files.into_iter().flatten().map(|file| str_at(file, "/name")))
         }
-        "environment_set" => field(payload, "/environment/name").to_owned(),
-        "database_set" => field(payload, "/database/name").to_owned(),
-        "database_removed" => field(payload, "/name").to_owned(),
+        "environment_set" => str_at(payload, "/environment/name").to_owned(),
+        "database_set" => str_at(payload, "/database/name").to_owned(),
+        "database_removed" => str_at(payload, "/name").to_owned(),
         "classification_detected" => {
-            format!("{}: {} columns", field(payload, "/database"), count("/columns"))
+            format!("{}: {} columns", str_at(payload, "/database"), count("/columns"))
         }
         "classification_overridden" => {
-            let tag = field(payload, "/classification/tag");
+            let tag = str_at(payload, "/classification/tag");
             let tag = if tag.is_empty() { "harmless" } else { tag };
             format!("{} is {tag}", column("/classification/column"))
         }
         "deployment_started" => {
-            format!("{}: {}", field(payload, "/id"), field(payload, "/summary"))
+            format!("{}: {}", str_at(payload, "/id"), str_at(payload, "/summary"))
         }
-        "deployment_ended" => format!("{}: {}", field(payload, "/id"), field(payload, "/reason")),
+        "deployment_ended" => format!("{}: {}", str_at(payload, "/id"), str_at(payload, "/reason")),
         "deployment_reported" => {
             let [schema, code, classified, roles] =
                 ["schema", "code", "classified", "role_problems"]
-                    .map(|part| joined(list(payload, &format!("/report/{part}"))));
+                    .map(|part| join_commas(strings_at(payload, &format!("/report/{part}"))));
             format!(
                 "{}: schema [{schema}], stored code [{code}], classified [{classified}], role problems [{roles}]",
-                field(payload, "/id")
+                str_at(payload, "/id")
             )
         }
         "classification_reset" => column("/column"),

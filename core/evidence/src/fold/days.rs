@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::Serialize;
 
-use super::accounts::{AccountHistories, accounts};
+use super::accounts::{AccountHistories, account_rows};
 use super::sessions::SessionFold;
 use super::streams::{Edge, StreamFold};
 use crate::checks::CHECKS;
@@ -27,14 +27,14 @@ pub struct DailyResult {
 
 /// The history needed to reconstruct the tables for any day.
 pub(super) struct DailyHistory<'f, 's> {
-    pub(super) lives: AccountHistories,
+    pub(super) accounts: AccountHistories,
     pub(super) sessions: SessionFold<'s>,
     pub(super) streams: &'f StreamFold,
     pub(super) edges: BTreeMap<String, Edge>,
 }
 
 /// Returns one day's rows from rows sorted by time.
-fn of<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &PeriodSettings) -> Vec<R> {
+fn rows_of_day<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &PeriodSettings) -> Vec<R> {
     let from = rows.partition_point(|row| time(row) < day.period_start);
     let to = rows.partition_point(|row| time(row) < day.period_end);
     rows.get(from..to).unwrap_or_default().to_vec()
@@ -42,25 +42,25 @@ fn of<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &PeriodSettings) -
 
 impl DailyHistory<'_, '_> {
     /// Returns the results for every full day in the period.
-    pub(super) fn values(
+    pub(super) fn daily_results(
         &self,
         tables: &PopulationTables,
         names: &mut StringInterner,
     ) -> Vec<DailyResult> {
         let period = &tables.settings;
-        let (mut values, mut from) = (Vec::new(), period.period_start.day());
+        let (mut values, mut from) = (Vec::new(), period.period_start.start_of_day());
         if from < period.period_start {
-            from = from.plus(DAY_US);
+            from = from.plus_micros(DAY_US);
         }
-        while from.plus(DAY_US) <= period.period_end {
-            let to = from.plus(DAY_US);
+        while from.plus_micros(DAY_US) <= period.period_end {
+            let to = from.plus_micros(DAY_US);
             let day = PeriodSettings {
                 period_start: from,
                 period_end: to,
                 outcome_before: period.outcome_before.min(to),
                 ..period.clone()
             };
-            let rows = self.day(tables, day, names);
+            let rows = self.tables_for_day(tables, day, names);
             values.extend(CHECKS.iter().map(|check| {
                 let found = check.run(&rows);
                 let (cases, found) = (found.cases, found.items.len() as u64);
@@ -71,13 +71,13 @@ impl DailyHistory<'_, '_> {
         values
     }
 
-    fn day(
+    fn tables_for_day(
         &self,
         tables: &PopulationTables,
         day: PeriodSettings,
         names: &mut StringInterner,
     ) -> PopulationTables {
-        let statements = of(&tables.statements, |row| row.time, &day);
+        let statements = rows_of_day(&tables.statements, |row| row.time, &day);
         let used: HashSet<_> =
             statements.iter().filter_map(|row| row.approval_id.as_ref()).collect();
         let is_in =
@@ -95,22 +95,22 @@ impl DailyHistory<'_, '_> {
         let approvals = tables.approvals.iter().filter(concerns).map(then).collect();
         PopulationTables {
             approvals,
-            access: of(&tables.access, |row| row.time, &day),
-            sessions: of(&tables.sessions, |row| row.time, &day),
-            connections_refused: of(&tables.connections_refused, |row| row.time, &day),
-            approval_uses: of(&tables.approval_uses, |row| row.used_at, &day),
-            accounts: accounts(&self.lives, &self.sessions, &day, names),
-            account_changes: of(&tables.account_changes, |row| row.time, &day),
-            rule_changes: of(&tables.rule_changes, |row| row.time, &day),
-            refused_commands: of(&tables.refused_commands, |row| row.time, &day),
-            streams: self.streams.rows(&self.edges, &day, true),
+            access: rows_of_day(&tables.access, |row| row.time, &day),
+            sessions: rows_of_day(&tables.sessions, |row| row.time, &day),
+            connections_refused: rows_of_day(&tables.connections_refused, |row| row.time, &day),
+            approval_uses: rows_of_day(&tables.approval_uses, |row| row.used_at, &day),
+            accounts: account_rows(&self.accounts, &self.sessions, &day, names),
+            account_changes: rows_of_day(&tables.account_changes, |row| row.time, &day),
+            rule_changes: rows_of_day(&tables.rule_changes, |row| row.time, &day),
+            refused_commands: rows_of_day(&tables.refused_commands, |row| row.time, &day),
+            streams: self.streams.stream_rows(&self.edges, &day, true),
             server_sessions: {
                 let text = day.period_start.to_string();
                 let is_its = |row: &&ServerDay| text.starts_with(&*row.day);
                 tables.server_sessions.iter().filter(is_its).cloned().collect()
             },
             server_roles: tables.server_roles.clone(),
-            record_reads: of(&tables.record_reads, |row| row.time, &day),
+            record_reads: rows_of_day(&tables.record_reads, |row| row.time, &day),
             statements,
             settings: day,
         }

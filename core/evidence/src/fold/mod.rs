@@ -81,11 +81,11 @@ impl TimedEvent {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RecordCounts {
     /// Complete records.
-    pub whole: u64,
+    pub complete: u64,
     /// Records without SQL text and values. Their content is still verifiable.
-    pub bare: u64,
+    pub stripped: u64,
     /// Redacted records. Only their existence is verifiable.
-    pub partial: u64,
+    pub redacted: u64,
 }
 
 /// The result of folding all records.
@@ -97,7 +97,7 @@ pub(crate) struct FoldOutput {
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
     pub(crate) size: u64,
     pub(crate) counts: RecordCounts,
-    pub(crate) unproven: BTreeMap<RedactedKind, usize>,
+    pub(crate) redacted_counts: BTreeMap<RedactedKind, usize>,
     pub(crate) unknown_leavers: Vec<String>,
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
@@ -107,22 +107,22 @@ pub(crate) struct FoldOutput {
 /// Consumes the lines of `records.jsonl.gz` in order.
 #[derive(Debug)]
 pub(crate) struct RecordFold<'s> {
-    setup: &'s ExportOptions,
+    options: &'s ExportOptions,
     /// The index from which every record must be present.
-    begin: u64,
+    start_index: u64,
     tree: MerkleTree,
     /// The tree sizes at which to keep the Merkle root.
-    borders: BTreeSet<u64>,
+    root_sizes: BTreeSet<u64>,
     roots: BTreeMap<u64, MerkleHash>,
     counts: RecordCounts,
-    unproven: BTreeMap<RedactedKind, usize>,
-    last: Option<Moment>,
+    redacted_counts: BTreeMap<RedactedKind, usize>,
+    last_record_at: Option<Moment>,
     first_record: Option<Moment>,
     names: StringInterner,
     statements: statements::StatementFold,
     sessions: sessions::SessionFold<'s>,
     streams: streams::StreamFold,
-    refused: Vec<FailedLoginRow>,
+    failed_logins: Vec<FailedLoginRow>,
     reads: Vec<RecordRead>,
     servers: servers::ServerFold,
     events: Vec<TimedEvent>,
@@ -135,26 +135,26 @@ impl<'s> RecordFold<'s> {
         seals: &CheckpointRange,
         mut borders: BTreeSet<u64>,
     ) -> Self {
-        borders.extend([seals.begin(), seals.end()]);
+        borders.extend([seals.start_index(), seals.end_index()]);
         let leavers = setup.leavers.as_deref().unwrap_or_default();
         Self {
-            setup,
-            begin: seals.begin(),
+            options: setup,
+            start_index: seals.start_index(),
             tree: MerkleTree::default(),
-            borders,
+            root_sizes: borders,
             roots: BTreeMap::new(),
             counts: RecordCounts::default(),
-            unproven: BTreeMap::new(),
-            last: None,
+            redacted_counts: BTreeMap::new(),
+            last_record_at: None,
             first_record: None,
             names: StringInterner::default(),
             statements: statements::StatementFold::default(),
-            sessions: sessions::SessionFold::new(LeaverIndex::of(
+            sessions: sessions::SessionFold::new(LeaverIndex::from_leavers(
                 leavers,
                 setup.settings.period_end,
             )),
             streams: streams::StreamFold::default(),
-            refused: Vec::new(),
+            failed_logins: Vec::new(),
             reads: Vec::new(),
             servers: servers::ServerFold::default(),
             events: Vec::new(),
@@ -166,7 +166,8 @@ impl<'s> RecordFold<'s> {
         let (line, hash) = line.into().into_parts();
         let (expected, found) = (self.tree.size(), line.index());
         if expected != found {
-            let after = self.last.map_or_else(String::new, |at| format!(" after {}", at.short()));
+            let after =
+                self.last_record_at.map_or_else(String::new, |at| format!(" after {}", at.short()));
             return Err(FoldError::Order { expected, found, after });
         }
         let read = |bytes: &[u8]| {
@@ -177,8 +178,8 @@ impl<'s> RecordFold<'s> {
         let (level, record) = match line {
             RecordLine::Whole { record, .. } => {
                 match detachable::is_stripped(&record) {
-                    true => self.counts.bare += 1,
-                    false => self.counts.whole += 1,
+                    true => self.counts.stripped += 1,
+                    false => self.counts.complete += 1,
                 }
                 (0, Some(read(&record)?))
             }
@@ -188,67 +189,80 @@ impl<'s> RecordFold<'s> {
             }
             RecordLine::Partial { record, .. } => {
                 let record = read(&record)?;
-                let kind = redaction::unproven(&record, self.setup.with_text);
-                *self.unproven.entry(kind.ok_or(FoldError::Replaced(found))?).or_default() += 1;
-                self.counts.partial += 1;
+                let kind = redaction::classify_redacted(&record, self.options.with_text);
+                *self
+                    .redacted_counts
+                    .entry(kind.ok_or(FoldError::Replaced(found))?)
+                    .or_default() += 1;
+                self.counts.redacted += 1;
                 (0, Some(record))
             }
-            RecordLine::Elsewhere { .. } if found >= self.begin => {
+            RecordLine::Elsewhere { .. } if found >= self.start_index => {
                 return Err(FoldError::Hidden(found));
             }
             RecordLine::Elsewhere { level, .. } => (level, None),
         };
         self.tree.push(level, hash).ok_or(FoldError::Subtree(found))?;
-        if self.borders.contains(&self.tree.size()) {
+        if self.root_sizes.contains(&self.tree.size()) {
             self.roots.insert(self.tree.size(), self.tree.root());
         }
-        record.into_iter().for_each(|record| self.record(found, record));
+        record.into_iter().for_each(|record| self.apply_record(found, record));
         Ok(())
     }
 
-    fn record(&mut self, index: u64, record: Record) {
+    fn apply_record(&mut self, index: u64, record: Record) {
         let at = Moment::from(record.at);
-        self.last = Some(at);
+        self.last_record_at = Some(at);
         self.first_record = Some(self.first_record.map_or(at, |first| first.min(at)));
-        let is_late = index >= self.begin;
+        let is_late = index >= self.start_index;
         if is_late {
-            self.streams.take(&record, at);
+            self.streams.add_record(&record, at);
         }
-        let settings = &self.setup.settings;
+        let settings = &self.options.settings;
         let in_period = is_late && at >= settings.period_start && at < settings.period_end;
         let Record { source, seq, at: _, body } = record;
         match body {
             RecordBody::Intent(intent) if in_period => {
-                let place =
-                    statements::RecordPosition { at, index, source: self.names.get(&source), seq };
-                self.statements.intent(&mut self.names, place, &intent);
+                let place = statements::RecordPosition {
+                    at,
+                    index,
+                    source: self.names.intern(&source),
+                    seq,
+                };
+                self.statements.add_intent(&mut self.names, place, &intent);
             }
-            RecordBody::Outcome(outcome) => self.statements.outcome(at, &outcome),
+            RecordBody::Outcome(outcome) => self.statements.apply_outcome(at, &outcome),
             RecordBody::SessionOpened(opened) if at < settings.period_end => {
-                self.sessions.opened(&mut self.names, (at, index), &opened, in_period);
+                self.sessions.on_session_opened(&mut self.names, (at, index), &opened, in_period);
             }
-            RecordBody::SessionClosed(closed) => self.sessions.closed(at, &closed.session),
+            RecordBody::SessionClosed(closed) => {
+                self.sessions.on_session_closed(at, &closed.session)
+            }
             RecordBody::ConnectionRefused(refused) if in_period => {
-                self.refused.push(FailedLoginRow {
+                self.failed_logins.push(FailedLoginRow {
                     time: at,
                     lake_index: index,
                     client_address: refused.client_address.into(),
-                    claimed_user: self.names.get(&refused.user),
-                    database: self.names.get(&refused.database),
-                    sqlstate: self.names.get(&refused.sqlstate),
+                    claimed_user: self.names.intern(&refused.user),
+                    database: self.names.intern(&refused.database),
+                    sqlstate: self.names.intern(&refused.sqlstate),
                 })
             }
             RecordBody::Question(question) if in_period => self.reads.push(RecordRead {
                 time: at,
                 lake_index: index,
-                reader: self.names.get(&question.principal.to_string()),
-                statement_text: statements::text(&question.text),
+                reader: self.names.intern(&question.principal.to_string()),
+                statement_text: statements::recorded_sql(&question.text),
             }),
             RecordBody::ControlEvent(body) if at < settings.period_end => {
                 self.events.push(TimedEvent { at, body });
             }
-            RecordBody::ServerSessions(body) => self.servers.counted(at, &source, &body),
-            RecordBody::ServerRoles(body) if at < settings.period_end => self.servers.roles(body),
+            RecordBody::ServerSessions(body) => {
+                self.servers.add_counter_reading(at, &source, &body)
+            }
+            RecordBody::ServerRoles(body) if at < settings.period_end => {
+                self.servers.record_roles(body)
+            }
             // These records are outside the period or feed no table.
             RecordBody::Intent(_)
             | RecordBody::SessionOpened(_)
@@ -265,21 +279,23 @@ impl<'s> RecordFold<'s> {
 
     /// Builds the tables.
     pub(crate) fn finish(self) -> FoldOutput {
-        let Self { setup, mut events, mut names, statements, mut sessions, streams, .. } = self;
-        let (mut refused, mut reads, mut servers) = (self.refused, self.reads, self.servers);
+        let Self {
+            options: setup, mut events, mut names, statements, mut sessions, streams, ..
+        } = self;
+        let (mut refused, mut reads, mut servers) = (self.failed_logins, self.reads, self.servers);
         // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);
-        let events_missing = missing(&events);
+        let events_missing = first_event_gap(&events);
         let settings = &setup.settings;
-        let lives = accounts::lives(&events);
-        let accounts = accounts::accounts(&lives, &sessions, settings, &mut names);
-        let (approvals, approval_uses) = approvals::approvals(&events, settings, &mut names);
-        let (account_changes, rule_changes) = changes::changes(&events, settings, &mut names);
+        let lives = accounts::account_histories(&events);
+        let accounts = accounts::account_rows(&lives, &sessions, settings, &mut names);
+        let (approvals, approval_uses) = approvals::approval_rows(&events, settings, &mut names);
+        let (account_changes, rule_changes) = changes::change_rows(&events, settings, &mut names);
         let principals =
             accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
-        let unknown_leavers = sessions.gone().unknown(principals);
-        let (mut statements, mut access) = statements.rows(&events);
+        let unknown_leavers = sessions.leavers().unmatched_leavers(principals);
+        let (mut statements, mut access) = statements.into_rows(&events);
         // Records arrive grouped by edge, but readers expect time order.
         statements.sort_by_key(|row| row.time);
         access.sort_by_key(|row| row.time);
@@ -287,7 +303,7 @@ impl<'s> RecordFold<'s> {
         session_rows.sort_by_key(|row| row.time);
         refused.sort_by_key(|row| row.time);
         reads.sort_by_key(|row| row.time);
-        let edges = streams::edges(&events);
+        let edges = streams::enrolled_edges(&events);
         let tables = PopulationTables {
             settings: settings.clone(),
             statements,
@@ -299,25 +315,25 @@ impl<'s> RecordFold<'s> {
             accounts,
             account_changes,
             rule_changes,
-            refused_commands: changes::refused(&events, settings, &mut names),
-            streams: streams.rows(&edges, settings, false),
-            server_sessions: servers.days(settings, &mut names),
+            refused_commands: changes::refused_command_rows(&events, settings, &mut names),
+            streams: streams.stream_rows(&edges, settings, false),
+            server_sessions: servers.daily_rows(settings, &mut names),
             server_roles: servers.role_rows(&mut names),
             record_reads: reads,
         };
         let days = (setup.framework == Framework::Fedramp).then(|| {
-            let known = days::DailyHistory { lives, sessions, streams: &streams, edges };
-            known.values(&tables, &mut names)
+            let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
+            known.daily_results(&tables, &mut names)
         });
         FoldOutput {
-            uncounted_databases: servers.uncounted(&tables.sessions, settings.period_end),
+            uncounted_databases: servers.uncounted_databases(&tables.sessions, settings.period_end),
             tables,
             days: days.unwrap_or_default(),
-            streams: streams.all(),
+            streams: streams.into_totals(),
             roots: self.roots,
             size: self.tree.size(),
             counts: self.counts,
-            unproven: self.unproven,
+            redacted_counts: self.redacted_counts,
             unknown_leavers,
             first_record: self.first_record,
             events_missing,
@@ -326,7 +342,7 @@ impl<'s> RecordFold<'s> {
 }
 
 /// Returns the first gap in the event numbers, which start at 1.
-fn missing(events: &[TimedEvent]) -> Option<(u64, u64)> {
+fn first_event_gap(events: &[TimedEvent]) -> Option<(u64, u64)> {
     let numbers: BTreeSet<u64> = events.iter().map(|event| event.body.event_seq).collect();
     let mut due = 1;
     for number in numbers {
@@ -339,17 +355,17 @@ fn missing(events: &[TimedEvent]) -> Option<(u64, u64)> {
 }
 
 /// Returns the string at `path`, or an empty string.
-fn field<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
+fn str_at<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
     value.pointer(path).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
 /// Returns the strings in the array at `path`.
-fn list<'v>(value: &'v serde_json::Value, path: &str) -> Vec<&'v str> {
+fn strings_at<'v>(value: &'v serde_json::Value, path: &str) -> Vec<&'v str> {
     let items = value.pointer(path).and_then(serde_json::Value::as_array);
     items.into_iter().flatten().filter_map(serde_json::Value::as_str).collect()
 }
 
 /// Returns `None` for an empty string.
-fn some(text: &str) -> Option<SharedStr> {
+fn non_empty(text: &str) -> Option<SharedStr> {
     (!text.is_empty()).then(|| text.into())
 }

@@ -26,8 +26,8 @@ type ProcessId = (String, i64);
 struct CounterReading {
     at: Moment,
     process: ProcessId,
-    counted: Option<u64>,
-    counted_since: Option<i64>,
+    server_count: Option<u64>,
+    stats_reset_at: Option<i64>,
     opened: i64,
     opened_max: i64,
     is_last: bool,
@@ -55,16 +55,16 @@ struct BypassBounds {
     counted: i64,
     /// Connections that the edges reported opening.
     opened: i64,
-    least: i64,
-    most: i64,
+    lower: i64,
+    upper: i64,
 }
 
-fn signed(count: u64) -> i64 {
+fn saturating_i64(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 impl ServerFold {
-    pub(super) fn counted(&mut self, at: Moment, source: &str, body: &ServerSessions) {
+    pub(super) fn add_counter_reading(&mut self, at: Moment, source: &str, body: &ServerSessions) {
         let server = self.counts.entry(body.place.server.clone()).or_default();
         let place = &body.place;
         server.databases.insert((place.database.to_string(), place.environment.to_string()));
@@ -72,20 +72,20 @@ impl ServerFold {
         server.readings.push(CounterReading {
             at,
             process: (edge, body.process_since.0),
-            counted: body.counted,
-            counted_since: body.counted_since.map(|since| since.0),
-            opened: signed(body.opened),
-            opened_max: signed(body.opened_max),
+            server_count: body.counted,
+            stats_reset_at: body.counted_since.map(|since| since.0),
+            opened: saturating_i64(body.opened),
+            opened_max: saturating_i64(body.opened_max),
             is_last: body.is_last,
         });
     }
 
-    pub(super) fn roles(&mut self, body: ServerRoles) {
+    pub(super) fn record_roles(&mut self, body: ServerRoles) {
         self.roles.insert(body.target.server.clone(), body);
     }
 
     /// Returns one row per database and day, starting at the first reading.
-    pub(super) fn days(
+    pub(super) fn daily_rows(
         &mut self,
         settings: &PeriodSettings,
         names: &mut StringInterner,
@@ -93,14 +93,15 @@ impl ServerFold {
         let mut rows = Vec::new();
         for server in self.counts.values_mut() {
             server.readings.sort_by_key(|reading| reading.at);
-            let database = names.get(server.name());
-            let segments = server.segments();
+            let database = names.intern(server.database_name());
+            let segments = server.split_at_resets();
             let begin = server.readings.first().map_or(settings.period_end, |first| first.at);
-            let mut from = settings.period_start.max(begin.day());
+            let mut from = settings.period_start.max(begin.start_of_day());
             while from < settings.period_end {
-                let to = from.day().plus(DAY_US).min(settings.period_end);
-                let day = names.get(from.day().to_string().get(..10).unwrap_or_default());
-                rows.push(day_of(&segments, (from, to), database.clone(), day));
+                let to = from.start_of_day().plus_micros(DAY_US).min(settings.period_end);
+                let day =
+                    names.intern(from.start_of_day().to_string().get(..10).unwrap_or_default());
+                rows.push(reconcile_day(&segments, (from, to), database.clone(), day));
                 from = to;
             }
         }
@@ -109,8 +110,13 @@ impl ServerFold {
     }
 
     /// Returns the databases whose counter was not read at or after `end`. For these, a late direct connection is not counted yet.
-    pub(super) fn uncounted(&self, sessions: &[SessionRow], end: Moment) -> BTreeSet<String> {
-        let is_final = |reading: &CounterReading| reading.counted.is_some() && reading.at >= end;
+    pub(super) fn uncounted_databases(
+        &self,
+        sessions: &[SessionRow],
+        end: Moment,
+    ) -> BTreeSet<String> {
+        let is_final =
+            |reading: &CounterReading| reading.server_count.is_some() && reading.at >= end;
         let (counted, open): (Vec<_>, Vec<_>) =
             self.counts.values().partition(|server| server.readings.iter().any(is_final));
         let counted = counted.iter().flat_map(|server| &server.databases);
@@ -118,7 +124,7 @@ impl ServerFold {
         let used = sessions.iter().map(|row| (&*row.database, &*row.environment));
         let used = used.filter(|database| !counted.contains(database)).map(|(name, _)| name);
         let open = open.iter().filter(|server| server.readings.iter().any(|it| it.at < end));
-        used.chain(open.map(|server| server.name())).map(str::to_owned).collect()
+        used.chain(open.map(|server| server.database_name())).map(str::to_owned).collect()
     }
 
     /// Returns each server's most recently reported login roles.
@@ -126,17 +132,17 @@ impl ServerFold {
         let mut own: BTreeSet<(&str, &str)> = BTreeSet::new();
         for list in self.roles.values() {
             let logins = list.limited_roles.iter().chain([&list.main_login]);
-            own.extend(logins.map(|role| (host(&list.target.server), role.as_str())));
+            own.extend(logins.map(|role| (host_and_port(&list.target.server), role.as_str())));
         }
         let mut rows = Vec::new();
         for list in self.roles.values() {
             for role in &list.roles {
                 rows.push(ServerRole {
-                    database: names.get(list.target.database.as_str()),
-                    role: names.get(&role.name),
+                    database: names.intern(list.target.database.as_str()),
+                    role: names.intern(&role.name),
                     can_login: true,
                     superuser: role.superuser,
-                    used_by_writ: own.contains(&(host(&list.target.server), &role.name)),
+                    used_by_writ: own.contains(&(host_and_port(&list.target.server), &role.name)),
                     valid_until: role.valid_until.map(Moment::from),
                 });
             }
@@ -146,18 +152,18 @@ impl ServerFold {
 }
 
 /// Returns the `host:port` part of `host:port/database`.
-fn host(server: &str) -> &str {
+fn host_and_port(server: &str) -> &str {
     server.rsplit_once('/').map_or(server, |(host, _)| host)
 }
 
 impl ServerReadings {
     /// Returns the name under which rows list the database.
-    fn name(&self) -> &str {
+    fn database_name(&self) -> &str {
         self.databases.first().map_or("", |(name, _)| name)
     }
 
     /// Splits the readings wherever the counter was reset or an edge process died.
-    fn segments(&self) -> Vec<Vec<BypassBounds>> {
+    fn split_at_resets(&self) -> Vec<Vec<BypassBounds>> {
         let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();
         for reading in &self.readings {
             by_process.entry(&reading.process).or_default().push(reading);
@@ -172,29 +178,30 @@ impl ServerReadings {
             .collect();
         let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
         let mut before: Option<&CounterReading> = None;
-        for reading in self.readings.iter().filter(|reading| reading.counted.is_some()) {
-            let counted = signed(reading.counted.unwrap_or(0));
+        for reading in self.readings.iter().filter(|reading| reading.server_count.is_some()) {
+            let counted = saturating_i64(reading.server_count.unwrap_or(0));
             let goes_on = before.is_some_and(|before| {
-                before.counted <= reading.counted
-                    && before.counted_since == reading.counted_since
+                before.server_count <= reading.server_count
+                    && before.stats_reset_at == reading.stats_reset_at
                     && !gone.iter().any(|at| *at >= before.at && *at < reading.at)
             });
             if !goes_on {
                 segments.push(Vec::new());
             }
             before = Some(reading);
-            let (opened, opened_max) = opened(&by_process, reading, &gone);
+            let (opened, opened_max) = opened_count_bounds(&by_process, reading, &gone);
             let (least, most) = (counted - opened_max, counted - opened);
-            let beyond = BypassBounds { at: reading.at, counted, opened, least, most };
+            let beyond =
+                BypassBounds { at: reading.at, counted, opened, lower: least, upper: most };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
-        segments.iter_mut().for_each(|segment| narrow(segment));
+        segments.iter_mut().for_each(|segment| tighten_bounds(segment));
         segments
     }
 }
 
 /// Returns bounds on the connections that all processes had opened at a reading.
-fn opened(
+fn opened_count_bounds(
     processes: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
     reading: &CounterReading,
     gone: &[Moment],
@@ -224,20 +231,20 @@ fn opened(
 }
 
 /// Tightens the bounds. The difference never decreases, so each bound also applies to neighboring readings.
-fn narrow(segment: &mut [BypassBounds]) {
+fn tighten_bounds(segment: &mut [BypassBounds]) {
     let mut least = i64::MIN;
     for beyond in segment.iter_mut() {
-        least = least.max(beyond.least);
-        beyond.least = least;
+        least = least.max(beyond.lower);
+        beyond.lower = least;
     }
     let mut most = i64::MAX;
     for beyond in segment.iter_mut().rev() {
-        most = most.min(beyond.most);
-        beyond.most = most;
+        most = most.min(beyond.upper);
+        beyond.upper = most;
     }
 }
 
-fn day_of(
+fn reconcile_day(
     segments: &[Vec<BypassBounds>],
     (from, to): (Moment, Moment),
     database: crate::text::SharedStr,
@@ -257,8 +264,9 @@ fn day_of(
     let (Some((first, begin)), Some((last, end))) = (place(from), place(to)) else {
         return unknown;
     };
-    let begins_late = begin.at > from.plus(SILENT_US) && all().all(|(_, its)| its.at >= begin.at);
-    if begins_late || end.at < to.plus(-SILENT_US) || begin.at >= to {
+    let begins_late =
+        begin.at > from.plus_micros(SILENT_US) && all().all(|(_, its)| its.at >= begin.at);
+    if begins_late || end.at < to.plus_micros(-SILENT_US) || begin.at >= to {
         return unknown;
     }
     if first != last {
@@ -267,7 +275,7 @@ fn day_of(
     let counted = end.counted - begin.counted;
     let known = ServerDay { counted_by_server: Some(counted), ..unknown };
     // Contradictory bounds indicate a pooler between the edges and the server.
-    if begin.least > begin.most || end.least > end.most {
+    if begin.lower > begin.upper || end.lower > end.upper {
         let opened = end.opened - begin.opened;
         let is_told = counted < opened;
         return ServerDay {
@@ -276,10 +284,10 @@ fn day_of(
             ..known
         };
     }
-    let more = (end.least - begin.most).max(0);
+    let more = (end.lower - begin.upper).max(0);
     ServerDay {
         opened_by_edges: Some(counted - more),
-        unsure: (end.most - begin.least - more).clamp(0, counted - more),
+        unsure: (end.upper - begin.lower - more).clamp(0, counted - more),
         counter_reset: Some(false),
         ..known
     }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
 use writ_model::config::is_protected;
 
-use super::{TimedEvent, field};
+use super::{TimedEvent, str_at};
 use crate::moment::Moment;
 use crate::tables::{AccessRow, RecordOrigin, StatementRow};
 use crate::text::{SharedStr, StringInterner};
@@ -31,19 +31,19 @@ pub(super) struct StatementFold {
 }
 
 /// Returns the SQL text, or `None` if the record omits it.
-pub(super) fn text(text: &TextValue) -> Option<SharedStr> {
+pub(super) fn recorded_sql(text: &TextValue) -> Option<SharedStr> {
     match text {
         TextValue::Clear(text) => Some(text.as_str().into()),
         TextValue::Redacted | TextValue::Sealed(_) | TextValue::Digest { .. } => None,
     }
 }
 
-fn bigint(value: u64) -> i64 {
+fn clamp_to_bigint(value: u64) -> i64 {
     i64::try_from(value.min(COUNT_MAX)).unwrap_or(i64::MAX)
 }
 
 impl StatementFold {
-    pub(super) fn intent(
+    pub(super) fn add_intent(
         &mut self,
         names: &mut StringInterner,
         place: RecordPosition,
@@ -55,17 +55,17 @@ impl StatementFold {
             time: at,
             lake_index: index,
             statement_id: intent.statement.as_str().into(),
-            actor_user: Some(names.get(&session.principal.to_string())),
-            actor_kind: names.get(session.principal.kind().as_str()),
-            on_behalf_of: names.list(&session.on_behalf_of),
-            environment: names.get(session.environment.as_str()),
-            database: names.get(session.database.as_str()),
-            statement_text: text(&profile.text),
-            statement_kinds: names.list(profile.kinds.iter().map(|kind| kind.as_str())),
-            decision: names.get(profile.decision.as_str()),
-            effect: names.get(intent.effect.as_str()),
-            rules: names.list(&profile.rules),
-            epoch: bigint(profile.epoch.0),
+            actor_user: Some(names.intern(&session.principal.to_string())),
+            actor_kind: names.intern(session.principal.kind().as_str()),
+            on_behalf_of: names.intern_list(&session.on_behalf_of),
+            environment: names.intern(session.environment.as_str()),
+            database: names.intern(session.database.as_str()),
+            statement_text: recorded_sql(&profile.text),
+            statement_kinds: names.intern_list(profile.kinds.iter().map(|kind| kind.as_str())),
+            decision: names.intern(profile.decision.as_str()),
+            effect: names.intern(intent.effect.as_str()),
+            rules: names.intern_list(&profile.rules),
+            epoch: clamp_to_bigint(profile.epoch.0),
             approval_id: intent.approval.as_ref().map(|id| id.as_str().into()),
             rows: None,
             sqlstate: None,
@@ -75,14 +75,14 @@ impl StatementFold {
         };
         for (relations, operation) in [(&profile.reads, "read"), (&profile.writes, "write")] {
             for relation in relations {
-                self.uses(names, &row, relation, operation);
+                self.add_access_rows(names, &row, relation, operation);
             }
         }
         self.open.insert(row.statement_id.clone(), self.rows.len());
         self.rows.push(row);
     }
 
-    fn uses(
+    fn add_access_rows(
         &mut self,
         names: &mut StringInterner,
         row: &StatementRow,
@@ -97,10 +97,10 @@ impl StatementFold {
                 actor_user: row.actor_user.clone().unwrap_or_default(),
                 environment: row.environment.clone(),
                 database: row.database.clone(),
-                relation_name: names.get(&relation.relation),
-                column_name: names.get(column),
-                operation: names.get(operation),
-                tag: tag.map(|tag| names.get(&tag)),
+                relation_name: names.intern(&relation.relation),
+                column_name: names.intern(column),
+                operation: names.intern(operation),
+                tag: tag.map(|tag| names.intern(&tag)),
                 masked,
                 effect: row.effect.clone(),
             });
@@ -113,10 +113,10 @@ impl StatementFold {
         }
     }
 
-    pub(super) fn outcome(&mut self, at: Moment, outcome: &Outcome) {
+    pub(super) fn apply_outcome(&mut self, at: Moment, outcome: &Outcome) {
         let row = self.open.remove(outcome.statement.as_str());
         if let Some(row) = row.and_then(|row| self.rows.get_mut(row)) {
-            row.rows = Some(bigint(outcome.rows));
+            row.rows = Some(clamp_to_bigint(outcome.rows));
             row.sqlstate = outcome.sqlstate.as_deref().map(SharedStr::from);
             row.ended_at = Some(at);
         }
@@ -124,11 +124,14 @@ impl StatementFold {
 
     /// Returns both tables. `events` are in the order of time. An environment that none of them
     /// describes counts as protected.
-    pub(super) fn rows(mut self, events: &[TimedEvent]) -> (Vec<StatementRow>, Vec<AccessRow>) {
+    pub(super) fn into_rows(
+        mut self,
+        events: &[TimedEvent],
+    ) -> (Vec<StatementRow>, Vec<AccessRow>) {
         let mut settings: HashMap<String, Vec<(Moment, bool)>> = HashMap::new();
         for event in events.iter().filter(|event| event.body.kind == "environment_set") {
             let payload = event.payload();
-            let name = field(&payload, "/environment/name");
+            let name = str_at(&payload, "/environment/name");
             let setting = payload.pointer("/environment/protected").and_then(|it| it.as_bool());
             settings
                 .entry(name.to_owned())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_audit::{Record, RecordBody};
 
 use super::statements::COUNT_MAX;
-use super::{TimedEvent, field};
+use super::{TimedEvent, str_at};
 use crate::moment::Moment;
 use crate::tables::{PeriodSettings, StreamRow};
 
@@ -22,7 +22,7 @@ pub(crate) struct StreamCount {
     /// The number of records present.
     pub(crate) records: u64,
     /// True if the sequence numbers are consecutive.
-    pub(crate) goes_on: bool,
+    pub(crate) is_contiguous: bool,
     /// The number of records reported lost. A loss of unknown size counts as one.
     pub(crate) lost: u64,
     /// The number of restarts after a crash.
@@ -34,7 +34,7 @@ pub(crate) struct StreamCount {
 /// Statistics for each source, in total and by day.
 #[derive(Debug, Default)]
 pub(super) struct StreamFold {
-    all: BTreeMap<String, StreamCount>,
+    totals: BTreeMap<String, StreamCount>,
     days: BTreeMap<Moment, BTreeMap<String, StreamCount>>,
 }
 
@@ -46,20 +46,22 @@ pub(super) struct Edge {
 }
 
 impl StreamCount {
-    fn take(&mut self, record: &Record, at: Moment) {
+    fn add_record(&mut self, record: &Record, at: Moment) {
         if self.records == 0 {
             self.first_seq = record.seq;
-            self.goes_on = true;
+            self.is_contiguous = true;
         } else if record.seq != self.last_seq.saturating_add(1) {
-            self.goes_on = false;
+            self.is_contiguous = false;
         }
         self.last_seq = record.seq;
         self.records += 1;
         self.latest = self.latest.max(at.micros());
         match &record.body {
             // Without a first sequence number, the second field is a count; 0 means unknown.
-            RecordBody::Gap(gap) if gap.first == 0 => self.lose(gap.last.max(1)),
-            RecordBody::Gap(gap) => self.lose(gap.last.saturating_sub(gap.first).saturating_add(1)),
+            RecordBody::Gap(gap) if gap.first == 0 => self.add_lost_records(gap.last.max(1)),
+            RecordBody::Gap(gap) => {
+                self.add_lost_records(gap.last.saturating_sub(gap.first).saturating_add(1))
+            }
             RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
                 self.unclean_starts += 1;
             }
@@ -68,28 +70,28 @@ impl StreamCount {
     }
 
     /// Counts lost records. A source can report any number, and the sum must not wrap around to 0.
-    fn lose(&mut self, records: u64) {
+    fn add_lost_records(&mut self, records: u64) {
         self.lost = self.lost.saturating_add(records).min(COUNT_MAX);
     }
 }
 
 impl StreamFold {
-    pub(super) fn take(&mut self, record: &Record, at: Moment) {
-        if !self.all.contains_key(&record.source) {
-            self.all.insert(record.source.clone(), StreamCount::default());
+    pub(super) fn add_record(&mut self, record: &Record, at: Moment) {
+        if !self.totals.contains_key(&record.source) {
+            self.totals.insert(record.source.clone(), StreamCount::default());
         }
-        let Some(stream) = self.all.get_mut(&record.source) else { return };
-        stream.take(record, at);
+        let Some(stream) = self.totals.get_mut(&record.source) else { return };
+        stream.add_record(record, at);
         // Use the latest time so far: threads may write slightly out of order, even across midnight.
-        let day = self.days.entry(Moment::at(stream.latest).day()).or_default();
+        let day = self.days.entry(Moment::from_micros(stream.latest).start_of_day()).or_default();
         match day.get_mut(&record.source) {
-            Some(stream) => stream.take(record, at),
-            None => day.entry(record.source.clone()).or_default().take(record, at),
+            Some(stream) => stream.add_record(record, at),
+            None => day.entry(record.source.clone()).or_default().add_record(record, at),
         }
     }
 
     /// Returns one row per stream and per edge without a stream, for the period or for one day.
-    pub(super) fn rows(
+    pub(super) fn stream_rows(
         &self,
         edges: &BTreeMap<String, Edge>,
         settings: &PeriodSettings,
@@ -97,13 +99,16 @@ impl StreamFold {
     ) -> Vec<StreamRow> {
         let name = |source: &str| source.split(STREAM_MARK).next().unwrap_or(source).to_owned();
         let mut latest: BTreeMap<String, i64> = BTreeMap::new();
-        for (source, stream) in &self.all {
+        for (source, stream) in &self.totals {
             let known = latest.entry(name(source)).or_default();
             *known = stream.latest.max(*known);
         }
         let (none, end) = (BTreeMap::new(), settings.period_end);
-        let streams =
-            if is_day { self.days.get(&settings.period_start).unwrap_or(&none) } else { &self.all };
+        let streams = if is_day {
+            self.days.get(&settings.period_start).unwrap_or(&none)
+        } else {
+            &self.totals
+        };
         // A removed edge cannot report anything later.
         let reaches = |edge: &str| {
             let gone = |edge: &Edge| edge.removed.is_some_and(|at| at < end);
@@ -131,25 +136,25 @@ impl StreamFold {
     }
 
     /// Returns the totals for each source.
-    pub(super) fn all(self) -> BTreeMap<String, StreamCount> {
-        self.all
+    pub(super) fn into_totals(self) -> BTreeMap<String, StreamCount> {
+        self.totals
     }
 }
 
 /// Returns every edge that was ever enrolled.
-pub(super) fn edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
+pub(super) fn enrolled_edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
     let mut edges: BTreeMap<String, Edge> = BTreeMap::new();
     for event in events {
         match event.body.kind.as_str() {
             "node_enrolled" => {
                 let payload = event.payload();
-                if field(&payload, "/kind") == "edge" {
+                if str_at(&payload, "/kind") == "edge" {
                     let edge = Edge { enrolled: event.at, removed: None };
-                    edges.insert(field(&payload, "/name").to_owned(), edge);
+                    edges.insert(str_at(&payload, "/name").to_owned(), edge);
                 }
             }
             "node_removed" => {
-                if let Some(edge) = edges.get_mut(field(&event.payload(), "/name")) {
+                if let Some(edge) = edges.get_mut(str_at(&event.payload(), "/name")) {
                     edge.removed = Some(event.at);
                 }
             }
@@ -166,9 +171,9 @@ mod tests {
     #[test]
     fn forged_gaps_cannot_wrap_the_count_of_lost_records_to_zero() {
         let mut stream = StreamCount::default();
-        stream.lose(1);
+        stream.add_lost_records(1);
         assert_eq!(stream.lost, 1);
-        stream.lose(u64::MAX);
+        stream.add_lost_records(u64::MAX);
         assert_eq!(stream.lost, COUNT_MAX);
     }
 }

@@ -11,12 +11,12 @@ pub(super) struct NameUuid([u8; 16]);
 
 impl NameUuid {
     /// Returns the UUID of a URL.
-    pub(super) fn of(address: &str) -> Self {
-        Self(ADDRESSES).named(address)
+    pub(super) fn from_url(address: &str) -> Self {
+        Self(ADDRESSES).derive_child(address)
     }
 
     /// Returns the UUID of `name` in this namespace.
-    pub(super) fn named(self, name: &str) -> Self {
+    pub(super) fn derive_child(self, name: &str) -> Self {
         let mut sha1 = Sha1::from(self.0);
         sha1.update(name.as_bytes());
         let mut id = [0; 16];
@@ -41,9 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_those_of_the_standard() {
+    fn url_uuid_matches_the_known_uuid_v5_value() {
         assert_eq!(
-            NameUuid::of("http://example.com/").to_string(),
+            NameUuid::from_url("http://example.com/").to_string(),
             "0a300ee9-f9e4-5697-a51a-efc7fafaba67"
         );
     }

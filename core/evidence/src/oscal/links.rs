@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{DIRECTORY, IMPLEMENTED, VERSION, objectives, token};
+use super::{DIRECTORY, IMPLEMENTED, VERSION, control_objectives, to_oscal_token};
 use crate::framework::Framework;
 
 const METHODS: [&str; 4] = ["EXAMINE", "INTERVIEW", "TEST", "UNKNOWN"];
@@ -19,19 +19,19 @@ pub(crate) struct LinkChecker<'p> {
     files: BTreeMap<&'p str, &'p str>,
     /// Every `uuid` defined in the documents.
     ids: BTreeSet<String>,
-    found: Vec<String>,
+    errors: Vec<String>,
 }
 
 /// Calls `take` with the name and value of every field, recursively.
-fn fields<'v>(value: &'v Value, take: &mut impl FnMut(&'v str, &'v Value)) {
+fn visit_fields<'v>(value: &'v Value, take: &mut impl FnMut(&'v str, &'v Value)) {
     match value {
         Value::Object(object) => {
             for (name, value) in object {
                 take(name, value);
-                fields(value, take);
+                visit_fields(value, take);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| fields(item, take)),
+        Value::Array(items) => items.iter().for_each(|item| visit_fields(item, take)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
@@ -45,55 +45,63 @@ impl<'p> LinkChecker<'p> {
     ) -> Self {
         let mut ids = BTreeSet::new();
         for document in documents {
-            fields(document, &mut |name, value| {
+            visit_fields(document, &mut |name, value| {
                 if name == "uuid" {
                     ids.extend(value.as_str().map(str::to_owned));
                 }
             });
         }
-        Self { framework, files: files.collect(), ids, found: Vec::new() }
+        Self { framework, files: files.collect(), ids, errors: Vec::new() }
     }
 
     /// Returns the errors in one document.
-    pub(crate) fn check(&mut self, document: &Value) -> Vec<String> {
-        self.found.clear();
+    pub(crate) fn check_document(&mut self, document: &Value) -> Vec<String> {
+        self.errors.clear();
         let mut all = Vec::new();
-        fields(document, &mut |name, value| all.push((name, value)));
+        visit_fields(document, &mut |name, value| all.push((name, value)));
         let texts = all.iter().filter_map(|(name, value)| Some((*name, value.as_str()?)));
         for (name, text) in texts {
-            self.text(name, text);
+            self.check_string_field(name, text);
         }
         for (name, value) in all {
             match name {
-                "rlinks" => value.as_array().into_iter().flatten().for_each(|link| self.file(link)),
-                "methods" => self.methods(value),
+                "rlinks" => value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .for_each(|link| self.check_file_hash(link)),
+                "methods" => self.check_methods(value),
                 "results" => {
-                    value.as_array().into_iter().flatten().for_each(|result| self.result(result));
+                    value
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .for_each(|result| self.check_result_not_empty(result));
                 }
                 _ => {}
             }
         }
-        std::mem::take(&mut self.found)
+        std::mem::take(&mut self.errors)
     }
 
-    fn say(&mut self, what: String) {
-        self.found.push(what);
+    fn add_error(&mut self, what: String) {
+        self.errors.push(what);
     }
 
-    fn text(&mut self, name: &str, text: &str) {
+    fn check_string_field(&mut self, name: &str, text: &str) {
         match name {
             "oscal-version" if text != VERSION => {
-                self.say(format!("unexpected OSCAL {text}; expected {VERSION}"));
+                self.add_error(format!("unexpected OSCAL {text}; expected {VERSION}"));
             }
-            "href" => self.link(text),
+            "href" => self.check_link_target(text),
             "observation-uuid" | "actor-uuid" if !self.ids.contains(text) => {
-                self.say(format!("{name} `{text}` has no target"));
+                self.add_error(format!("{name} `{text}` has no target"));
             }
             "control-id" if !self.is_control(text) => {
-                self.say(format!("unknown control `{text}`"));
+                self.add_error(format!("unknown control `{text}`"));
             }
             "target-id" if !self.is_objective(text) => {
-                self.say(format!("unknown objective `{text}`"));
+                self.add_error(format!("unknown objective `{text}`"));
             }
             _ => {}
         }
@@ -101,54 +109,55 @@ impl<'p> LinkChecker<'p> {
 
     fn is_control(&self, id: &str) -> bool {
         let controls = self.framework.controls();
-        let shown = controls.shown.iter().any(|control| token(&control.id) == id);
+        let shown = controls.shown.iter().any(|control| to_oscal_token(&control.id) == id);
         shown || IMPLEMENTED.iter().any(|(control, _)| *control == id)
     }
 
     fn is_objective(&self, id: &str) -> bool {
         let controls = &self.framework.controls().shown;
-        controls.iter().any(|control| objectives(control).iter().any(|known| known == id))
+        controls.iter().any(|control| control_objectives(control).iter().any(|known| known == id))
     }
 
     /// Resolves a link to a file in the pack. Returns `None` for an external link.
-    fn place(link: &str) -> Option<String> {
+    fn resolve_pack_path(link: &str) -> Option<String> {
         let is_elsewhere = link.starts_with('#') || link.contains("://");
         let name =
             link.strip_prefix("../").map_or_else(|| format!("{DIRECTORY}{link}"), str::to_owned);
         (!is_elsewhere).then_some(name)
     }
 
-    fn link(&mut self, link: &str) {
-        let leads = match (link.strip_prefix('#'), Self::place(link)) {
+    fn check_link_target(&mut self, link: &str) {
+        let leads = match (link.strip_prefix('#'), Self::resolve_pack_path(link)) {
             (Some(id), _) => self.ids.contains(id),
             (None, Some(file)) => self.files.contains_key(file.as_str()),
             (None, None) => true,
         };
         if !leads {
-            self.say(format!("the link `{link}` has no target"));
+            self.add_error(format!("the link `{link}` has no target"));
         }
     }
 
-    fn file(&mut self, link: &Value) {
+    fn check_file_hash(&mut self, link: &Value) {
         let text = |value: &Value, name: &str| {
             value.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
         };
         let href = text(link, "href");
-        let its = Self::place(&href).and_then(|file| self.files.get(file.as_str()).copied());
+        let its =
+            Self::resolve_pack_path(&href).and_then(|file| self.files.get(file.as_str()).copied());
         for hash in link.get("hashes").and_then(Value::as_array).into_iter().flatten() {
             let (algorithm, value) = (text(hash, "algorithm"), text(hash, "value"));
             if !HASHES.contains(&algorithm.as_str()) {
-                self.say(format!("`{algorithm}` is not a valid hash algorithm; use SHA-256"));
+                self.add_error(format!("`{algorithm}` is not a valid hash algorithm; use SHA-256"));
             } else if algorithm == "SHA-256" && its.is_some_and(|its| its != value) {
-                self.say(format!("the hash of `{href}` does not match the file"));
+                self.add_error(format!("the hash of `{href}` does not match the file"));
             }
         }
     }
 
-    fn methods(&mut self, methods: &Value) {
+    fn check_methods(&mut self, methods: &Value) {
         for method in methods.as_array().into_iter().flatten().filter_map(Value::as_str) {
             if !METHODS.contains(&method) {
-                self.say(format!(
+                self.add_error(format!(
                     "`{method}` is not a valid method; use one of {}",
                     METHODS.join(", ")
                 ));
@@ -156,11 +165,11 @@ impl<'p> LinkChecker<'p> {
         }
     }
 
-    fn result(&mut self, result: &Value) {
+    fn check_result_not_empty(&mut self, result: &Value) {
         let has =
             |name: &str| result.get(name).and_then(Value::as_array).is_some_and(|l| !l.is_empty());
         if !has("observations") && !has("findings") {
-            self.say("a result has neither observations nor findings".to_owned());
+            self.add_error("a result has neither observations nor findings".to_owned());
         }
     }
 }

@@ -49,20 +49,20 @@ const IMPLEMENTED: &[(&str, &str)] = &[
 ];
 
 /// Returns a framework's file names in the order of writing.
-pub(crate) fn names(framework: Framework) -> impl Iterator<Item = &'static str> {
+pub(crate) fn file_names(framework: Framework) -> impl Iterator<Item = &'static str> {
     let own = framework != Framework::Nist80053;
     own.then_some(CATALOG).into_iter().chain([COMPONENT, PLAN, RESULTS])
 }
 
 /// Converts an identifier to an OSCAL token.
-fn token(id: &str) -> String {
+fn to_oscal_token(id: &str) -> String {
     id.to_lowercase()
 }
 
 /// Returns a control's SP 800-53A objectives, or a single objective defined by Writ.
-fn objectives(control: &Control) -> Vec<String> {
+fn control_objectives(control: &Control) -> Vec<String> {
     if control.objectives.is_empty() {
-        return vec![format!("{}_obj", token(&control.id))];
+        return vec![format!("{}_obj", to_oscal_token(&control.id))];
     }
     control.objectives.clone()
 }
@@ -72,87 +72,88 @@ struct DocumentBuilder<'e> {
     evidence: &'e Evidence,
     /// The files already written.
     files: &'e [ManifestEntry],
-    pack: NameUuid,
+    namespace: NameUuid,
 }
 
 /// Writes the document `name`.
-pub(crate) fn write(
+pub(crate) fn write_document(
     evidence: &Evidence,
     files: &[ManifestEntry],
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (last, setup) = (&evidence.seals.last.content, &evidence.setup);
+    let (last, setup) = (&evidence.checkpoints.last.content, &evidence.options);
     let settings = &setup.settings;
     let pack = format!(
         "{} {} {} {} {}",
         last.lake, last.root, settings.period_start, settings.period_end, setup.made_at
     );
-    let pack = NameUuid::of(&format!("{NAMESPACE} {pack}"));
-    let documents = DocumentBuilder { evidence, files, pack };
+    let pack = NameUuid::from_url(&format!("{NAMESPACE} {pack}"));
+    let documents = DocumentBuilder { evidence, files, namespace: pack };
     let document = match name {
-        CATALOG => documents.catalog(),
-        COMPONENT => documents.component(),
-        PLAN => documents.plan(),
-        _ => documents.results(),
+        CATALOG => documents.build_catalog(),
+        COMPONENT => documents.component_definition(),
+        PLAN => documents.assessment_plan(),
+        _ => documents.assessment_results(),
     };
     serde_json::to_writer_pretty(&mut *out, &document)?;
     out.write_all(b"\n")
 }
 
-fn time(at: Moment) -> String {
+fn format_time(at: Moment) -> String {
     format!("{at}Z")
 }
 
-fn property(name: &str, value: impl std::fmt::Display) -> Value {
+fn property_json(name: &str, value: impl std::fmt::Display) -> Value {
     json!({"ns": NAMESPACE, "name": name, "value": value.to_string()})
 }
 
 impl DocumentBuilder<'_> {
-    fn id(&self, name: &str) -> String {
-        self.pack.named(name).to_string()
+    fn uuid_for(&self, name: &str) -> String {
+        self.namespace.derive_child(name).to_string()
     }
 
-    fn metadata(&self, title: &str) -> Value {
-        let at = time(self.evidence.setup.made_at);
+    fn build_metadata(&self, title: &str) -> Value {
+        let at = format_time(self.evidence.options.made_at);
         json!({"title": title, "last-modified": at, "version": "1", "oscal-version": VERSION})
     }
 
     fn controls(&self) -> &'static [Control] {
-        &self.evidence.setup.framework.controls().shown
+        &self.evidence.options.framework.controls().shown
     }
 
     /// Builds a catalog for a framework that has no official one.
-    fn catalog(&self) -> Value {
-        let title = &self.evidence.setup.framework.controls().title;
+    fn build_catalog(&self) -> Value {
+        let title = &self.evidence.options.framework.controls().title;
         let control = |control: &Control| {
-            let (id, question) = (token(&control.id), &control.question);
+            let (id, question) = (to_oscal_token(&control.id), &control.question);
             let part =
                 |id: String| json!({"id": id, "name": "assessment-objective", "prose": question});
-            let parts: Vec<Value> = objectives(control).into_iter().map(part).collect();
+            let parts: Vec<Value> = control_objectives(control).into_iter().map(part).collect();
             let name = if control.title.is_empty() { &control.id } else { &control.title };
             json!({"id": id, "title": name, "parts": parts})
         };
         let controls: Vec<Value> = self.controls().iter().map(control).collect();
-        let title = self
-            .metadata(&format!("{title}: objectives for database access, as interpreted by Writ"));
-        json!({"catalog": {"uuid": self.id(CATALOG), "metadata": title, "controls": controls}})
+        let title = self.build_metadata(&format!(
+            "{title}: objectives for database access, as interpreted by Writ"
+        ));
+        json!({"catalog": {"uuid": self.uuid_for(CATALOG), "metadata": title, "controls": controls}})
     }
 
-    fn component(&self) -> Value {
-        let requirement = |(control, does): &(&str, &str)| json!({"uuid": self.id(&format!("does {control}")), "control-id": control, "description": does});
+    fn component_definition(&self) -> Value {
+        let requirement = |(control, does): &(&str, &str)| json!({"uuid": self.uuid_for(&format!("does {control}")), "control-id": control, "description": does});
         let requirements: Vec<Value> = IMPLEMENTED.iter().map(requirement).collect();
         json!({"component-definition": {
-            "uuid": self.id(COMPONENT),
-            "metadata": self.metadata("Writ"),
+            "uuid": self.uuid_for(COMPONENT),
+            "metadata": self.build_metadata("Writ"),
             "components": [{
-                "uuid": self.id("writ"),
+                "uuid": self.uuid_for("writ"),
                 "type": "software",
                 "title": "Writ",
                 "description": "An identity-aware gateway in front of databases",
-                "props": [property("version", &self.evidence.setup.made_by)],
+                "props": [property_json("version", &self.evidence.options.made_by)],
                 "control-implementations": [{
-                    "uuid": self.id("implementation"),
+                    "uuid": self.uuid_for("implementation"),
                     "source": SP_800_53,
                     "description": "Controls that Writ implements",
                     "implemented-requirements": requirements,
@@ -161,17 +162,17 @@ impl DocumentBuilder<'_> {
         }})
     }
 
-    fn reviewed(&self) -> Value {
-        let control = |control: &Control| json!({"control-id": token(&control.id)});
+    fn reviewed_controls(&self) -> Value {
+        let control = |control: &Control| json!({"control-id": to_oscal_token(&control.id)});
         let controls: Vec<Value> = self.controls().iter().map(control).collect();
         json!({"control-selections": [{"include-controls": controls}]})
     }
 
-    fn plan(&self) -> Value {
+    fn assessment_plan(&self) -> Value {
         let activity = |check: &crate::checks::TestDefinition| {
-            let method = method(check.kind);
+            let method = assessment_method(check.kind);
             json!({
-                "uuid": self.id(&format!("activity {}", check.id)),
+                "uuid": self.uuid_for(&format!("activity {}", check.id)),
                 "title": check.id,
                 "description": format!("{}. {} Query over the table {}: {}", check.title, check.description().procedure, check.population, check.sql),
                 "props": [{"name": "method", "value": method}],
@@ -179,71 +180,77 @@ impl DocumentBuilder<'_> {
         };
         let activities: Vec<Value> = CHECKS
             .iter()
-            .filter(|it| crate::checks::sessions::applies(it, self.evidence.setup.framework))
+            .filter(|it| {
+                crate::checks::sessions::applies_to_framework(it, self.evidence.options.framework)
+            })
             .map(activity)
             .collect();
-        let ssp = self.id("ssp");
+        let ssp = self.uuid_for("ssp");
         let mut resources = vec![json!({
             "uuid": ssp,
             "title": "No system security plan was provided",
             "description": "Replace this resource with your system security plan after import",
         })];
-        let catalogs = self.evidence.setup.framework != Framework::Nist80053;
+        let catalogs = self.evidence.options.framework != Framework::Nist80053;
         if catalogs {
             let title = "Control objectives for database access";
             let link = json!({"href": "catalog.json", "media-type": "application/json"});
-            let id = self.id("questions");
+            let id = self.uuid_for("questions");
             resources.push(json!({"uuid": id, "title": title, "rlinks": [link]}));
         }
         json!({"assessment-plan": {
-            "uuid": self.id(PLAN),
-            "metadata": self.metadata("Assessment plan"),
+            "uuid": self.uuid_for(PLAN),
+            "metadata": self.build_metadata("Assessment plan"),
             "import-ssp": {"href": format!("#{ssp}")},
             "local-definitions": {"activities": activities},
-            "reviewed-controls": self.reviewed(),
+            "reviewed-controls": self.reviewed_controls(),
             "assessment-subjects": [{"type": "component", "include-all": {}}],
             "back-matter": {"resources": resources},
         }})
     }
 
-    fn results(&self) -> Value {
+    fn assessment_results(&self) -> Value {
         let evidence = self.evidence;
-        let (settings, seals) = (&evidence.setup.settings, &evidence.seals);
+        let (settings, seals) = (&evidence.options.settings, &evidence.checkpoints);
         let seal = |signed: &writ_audit::SignedCheckpoint| {
             format!("{} {}", signed.content.number, signed.content.root)
         };
-        let mut props: Vec<Value> =
-            seals.first.iter().map(|first| property("first-checkpoint", seal(first))).collect();
-        props.push(property("last-checkpoint", seal(&seals.last)));
-        let ExportOptions { organization, system, preparer, .. } = &evidence.setup;
+        let mut props: Vec<Value> = seals
+            .first
+            .iter()
+            .map(|first| property_json("first-checkpoint", seal(first)))
+            .collect();
+        props.push(property_json("last-checkpoint", seal(&seals.last)));
+        let ExportOptions { organization, system, preparer, .. } = &evidence.options;
         let names = [("organization", organization), ("system", system), ("preparer", preparer)];
         props.extend(
-            names.into_iter().filter_map(|(key, name)| Some(property(key, name.as_ref()?))),
+            names.into_iter().filter_map(|(key, name)| Some(property_json(key, name.as_ref()?))),
         );
         let observations: Vec<Value> =
-            evidence.results.iter().map(|outcome| self.observation(outcome)).collect();
+            evidence.results.iter().map(|outcome| self.test_observation(outcome)).collect();
         let (from, to) = (settings.period_start, settings.period_end);
         let mut result = json!({
-            "uuid": self.id("result"),
+            "uuid": self.uuid_for("result"),
             "title": format!("{} to {}", from.short(), to.short()),
             "description": evidence.conclusion(),
-            "start": time(from),
-            "end": time(to),
+            "start": format_time(from),
+            "end": format_time(to),
             "props": props,
-            "reviewed-controls": self.reviewed(),
+            "reviewed-controls": self.reviewed_controls(),
             "observations": observations,
-            "remarks": self.remarks(),
+            "remarks": self.limitation_remarks(),
         });
-        let findings: Vec<Value> = self.controls().iter().flat_map(|c| self.findings(c)).collect();
+        let findings: Vec<Value> =
+            self.controls().iter().flat_map(|c| self.control_findings(c)).collect();
         // OSCAL allows a list to be absent but not empty.
         if let (Some(result), false) = (result.as_object_mut(), findings.is_empty()) {
             result.insert("findings".to_owned(), findings.into());
         }
         let is_evidence = |file: &&ManifestEntry| !file.name.starts_with(DIRECTORY);
-        let resources = self.files.iter().filter(is_evidence).map(|file| self.resource(file));
+        let resources = self.files.iter().filter(is_evidence).map(|file| self.file_resource(file));
         json!({"assessment-results": {
-            "uuid": self.id(RESULTS),
-            "metadata": self.metadata("Assessment results"),
+            "uuid": self.uuid_for(RESULTS),
+            "metadata": self.build_metadata("Assessment results"),
             "import-ap": {"href": "assessment-plan.json"},
             "results": [result],
             "back-matter": {"resources": resources.collect::<Vec<Value>>()},
@@ -251,25 +258,27 @@ impl DocumentBuilder<'_> {
     }
 
     /// Returns the limitations and the untested items.
-    fn remarks(&self) -> String {
+    fn limitation_remarks(&self) -> String {
         let evidence = self.evidence;
-        let doubts =
-            evidence.doubts.iter().map(|doubt| format!("Do not rely on this pack: {doubt}."));
+        let doubts = evidence
+            .integrity_errors
+            .iter()
+            .map(|doubt| format!("Do not rely on this pack: {doubt}."));
         let incomplete =
-            evidence.incomplete().into_iter().map(|what| format!("Incomplete: {what}."));
-        let missing = evidence.not_shown.iter().map(|test| {
+            evidence.completeness_gaps().into_iter().map(|what| format!("Incomplete: {what}."));
+        let missing = evidence.skipped_tests.iter().map(|test| {
             format!(
                 "Not tested: {} ({}). Source of evidence: {}.",
                 test.title, test.why, test.elsewhere
             )
         });
-        let controls = &evidence.setup.framework.controls().not_shown;
+        let controls = &evidence.options.framework.controls().not_shown;
         let others: Vec<&str> = controls.iter().map(|control| control.id.as_str()).collect();
         let others = format!("Out of scope: {}.", others.join(", "));
         doubts.chain(incomplete).chain(missing).chain([others]).collect::<Vec<_>>().join("\n")
     }
 
-    fn observation(&self, outcome: &TestResult) -> Value {
+    fn test_observation(&self, outcome: &TestResult) -> Value {
         let TestResult { id, kind, title, description, population, found, .. } = outcome;
         let (cases, items) = (found.cases, found.items.len());
         let name = match kind {
@@ -283,23 +292,23 @@ impl DocumentBuilder<'_> {
             ("results.json".to_owned(), "all exceptions and review items"),
         ];
         let evidence = evidence.map(
-            |(file, what)| json!({"href": format!("#{}", self.id(&file)), "description": what}),
+            |(file, what)| json!({"href": format!("#{}", self.uuid_for(&file)), "description": what}),
         );
         json!({
-            "uuid": self.id(&format!("observation {id}")),
+            "uuid": self.uuid_for(&format!("observation {id}")),
             "title": id,
             "description": format!("{title}. Population: {cases} {}. Test performed: {} Result: {}.", description.population, description.procedure, result_text(outcome)),
-            "props": [property("population", cases), property(name, items)],
-            "methods": [method(*kind)],
+            "props": [property_json("population", cases), property_json(name, items)],
+            "methods": [assessment_method(*kind)],
             "types": ["control-objective"],
-            "origins": [{"actors": [{"type": "tool", "actor-uuid": self.id("writ")}]}],
+            "origins": [{"actors": [{"type": "tool", "actor-uuid": self.uuid_for("writ")}]}],
             "relevant-evidence": evidence,
-            "collected": time(self.evidence.setup.made_at),
+            "collected": format_time(self.evidence.options.made_at),
         })
     }
 
     /// Returns a control's findings. One failed test fails its objectives; satisfying them requires every test to pass.
-    fn findings(&self, control: &Control) -> Vec<Value> {
+    fn control_findings(&self, control: &Control) -> Vec<Value> {
         let all: Vec<Option<&TestResult>> =
             control.tests.iter().map(|id| self.evidence.result(id)).collect();
         let told: Vec<&TestResult> = all
@@ -311,12 +320,12 @@ impl DocumentBuilder<'_> {
         let failed = told.iter().any(|outcome| !outcome.found.items.is_empty());
         let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
         let whole = told.len() + reviews == all.len() && !told.is_empty();
-        if !failed && (!whole || !self.evidence.doubts.is_empty()) {
+        if !failed && (!whole || !self.evidence.integrity_errors.is_empty()) {
             return Vec::new();
         }
         let (state, reason) =
             if failed { ("not-satisfied", "fail") } else { ("satisfied", "pass") };
-        let observed = |o: &&TestResult| json!({"observation-uuid": self.id(&format!("observation {}", o.id))});
+        let observed = |o: &&TestResult| json!({"observation-uuid": self.uuid_for(&format!("observation {}", o.id))});
         let related: Vec<Value> = told.iter().map(observed).collect();
         let limit = match control.limit.as_str() {
             "" => "Applies only to databases accessed through Writ".to_owned(),
@@ -324,17 +333,17 @@ impl DocumentBuilder<'_> {
         };
         let finding = |objective: String| {
             json!({
-                "uuid": self.id(&format!("finding {objective}")),
+                "uuid": self.uuid_for(&format!("finding {objective}")),
                 "title": objective,
                 "description": limit,
                 "target": {"type": "objective-id", "target-id": objective, "status": {"state": state, "reason": reason}},
                 "related-observations": related,
             })
         };
-        objectives(control).into_iter().map(finding).collect()
+        control_objectives(control).into_iter().map(finding).collect()
     }
 
-    fn resource(&self, file: &ManifestEntry) -> Value {
+    fn file_resource(&self, file: &ManifestEntry) -> Value {
         let kind = match file.name.rsplit('.').next() {
             Some("gz") => "application/gzip",
             Some("html") => "text/html",
@@ -347,7 +356,7 @@ impl DocumentBuilder<'_> {
         let link =
             json!({"href": format!("../{}", file.name), "media-type": kind, "hashes": [hash]});
         json!({
-            "uuid": self.id(&file.name),
+            "uuid": self.uuid_for(&file.name),
             "title": file.name,
             "props": [{"name": "type", "value": "evidence"}],
             "rlinks": [link],
@@ -355,7 +364,7 @@ impl DocumentBuilder<'_> {
     }
 }
 
-fn method(kind: TestKind) -> &'static str {
+fn assessment_method(kind: TestKind) -> &'static str {
     match kind {
         TestKind::Exception | TestKind::Completeness => "TEST",
         TestKind::Review => "EXAMINE",

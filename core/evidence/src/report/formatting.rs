@@ -13,7 +13,7 @@ const CHARS_MAX: usize = 120;
 const NAMES_SHOWN_MAX: usize = 6;
 
 /// Escapes invisible and control characters.
-pub(crate) fn visible(text: &str) -> String {
+pub(crate) fn escape_invisible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
         if is_visible(letter) { out.push(letter) } else { out.extend(letter.escape_unicode()) }
@@ -22,22 +22,23 @@ pub(crate) fn visible(text: &str) -> String {
 }
 
 /// Truncates and escapes untrusted text.
-pub(super) fn short(text: &str) -> String {
+pub(super) fn truncate_escaped(text: &str) -> String {
     let mut short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push('…');
     }
-    visible(&short)
+    escape_invisible(&short)
 }
 
-pub(super) fn count(number: usize, one: &str, many: &str) -> String {
+pub(super) fn pluralize(number: usize, one: &str, many: &str) -> String {
     let number = number as u64;
     format!("{} {}", grouped(number), if number == 1 { one } else { many })
 }
 
-pub(super) fn names<'t>(all: impl Iterator<Item = &'t SharedStr>) -> String {
+pub(super) fn format_name_list<'t>(all: impl Iterator<Item = &'t SharedStr>) -> String {
     let all: BTreeSet<&SharedStr> = all.filter(|name| !name.is_empty()).collect();
-    let some: Vec<String> = all.iter().take(NAMES_SHOWN_MAX).map(|name| short(name)).collect();
+    let some: Vec<String> =
+        all.iter().take(NAMES_SHOWN_MAX).map(|name| truncate_escaped(name)).collect();
     let more = all.len().saturating_sub(NAMES_SHOWN_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     if all.is_empty() { "none".to_owned() } else { format!("{}{more}", some.join(", ")) }
@@ -48,9 +49,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_would_see_is_written_out() {
-        assert_eq!(visible("a\u{202e}gpj\u{0}é日"), "a\\u{202e}gpj\\u{0}é日");
-        assert_eq!(short(&"x".repeat(1_000_000)).chars().count(), CHARS_MAX + 1);
+    fn formatting_escapes_invisible_characters_truncates_text_and_groups_digits() {
+        assert_eq!(escape_invisible("a\u{202e}gpj\u{0}é日"), "a\\u{202e}gpj\\u{0}é日");
+        assert_eq!(truncate_escaped(&"x".repeat(1_000_000)).chars().count(), CHARS_MAX + 1);
         assert_eq!((grouped(0), grouped(1_234_567)), ("0".to_owned(), "1,234,567".to_owned()));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::formatting::visible;
+use super::formatting::escape_invisible;
 use super::summary::INTRODUCTION;
 use super::{
     ContentBlock, Report, ReportTable, RichText, SummaryField, TableCell, TableRow, TextSpan,
@@ -11,18 +11,18 @@ use super::{
 
 const STYLE: &str = include_str!("../../data/documents/report.css");
 
-fn esc(text: &str) -> String {
-    let text = visible(text);
+fn escape_html(text: &str) -> String {
+    let text = escape_invisible(text);
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn inline(line: &RichText) -> String {
-    line.iter().map(shown).collect()
+fn render_rich_text(line: &RichText) -> String {
+    line.iter().map(render_span).collect()
 }
 
-fn shown(piece: &TextSpan) -> String {
-    let text = esc(&piece.text);
-    let text = match piece.tone {
+fn render_span(piece: &TextSpan) -> String {
+    let text = escape_html(&piece.text);
+    let text = match piece.style {
         TextStyle::Plain => text,
         TextStyle::Strong => format!("<b>{text}</b>"),
         TextStyle::Good => format!("<span class=\"good\">{text}</span>"),
@@ -32,69 +32,70 @@ fn shown(piece: &TextSpan) -> String {
         TextStyle::Code => format!("<code>{text}</code>"),
     };
     match &piece.link {
-        Some(link) => format!("<a href=\"{}\">{text}</a>", esc(link)),
+        Some(link) => format!("<a href=\"{}\">{text}</a>", escape_html(link)),
         None => text,
     }
 }
 
 /// Returns the HTML document.
-pub(super) fn page(report: &Report) -> String {
-    let title = esc(&report.title);
+pub(super) fn render_page(report: &Report) -> String {
+    let title = escape_html(&report.title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n"
     );
-    if let Some(alarm) = &report.alarm {
-        let _ = writeln!(page, "<p class=\"alarm\">{}</p>", esc(alarm));
+    if let Some(alarm) = &report.integrity_warning {
+        let _ = writeln!(page, "<p class=\"alarm\">{}</p>", escape_html(alarm));
     }
-    let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{}</p>", esc(INTRODUCTION));
-    fields(&report.identification, &mut page);
-    let conclusion = inline(&report.conclusion);
+    let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{}</p>", escape_html(INTRODUCTION));
+    render_summary_fields(&report.identification, &mut page);
+    let conclusion = render_rich_text(&report.conclusion);
     let _ = writeln!(page, "<h2>Conclusion</h2>\n<p class=\"lead\">{conclusion}</p>");
-    fields(&report.results, &mut page);
+    render_summary_fields(&report.results, &mut page);
     for (number, section) in (1..).zip(&report.sections) {
         let class = if number == 1 { " class=\"page\"" } else { "" };
-        let _ = writeln!(page, "<h2{class}>{number}. {}</h2>", esc(&section.title));
+        let _ = writeln!(page, "<h2{class}>{number}. {}</h2>", escape_html(&section.title));
         for block in &section.blocks {
             match block {
                 ContentBlock::Paragraph(line) => {
-                    let _ = writeln!(page, "<p>{}</p>", inline(line));
+                    let _ = writeln!(page, "<p>{}</p>", render_rich_text(line));
                 }
                 ContentBlock::Commands(text) => {
-                    let lines: Vec<String> = text.lines().map(esc).collect();
+                    let lines: Vec<String> = text.lines().map(escape_html).collect();
                     let _ = writeln!(page, "<pre>{}</pre>", lines.join("\n"));
                 }
-                ContentBlock::Table(table) => self::table(table, &mut page),
+                ContentBlock::Table(table) => self::render_table(table, &mut page),
             }
         }
     }
     page
 }
 
-fn fields(fields: &[SummaryField], page: &mut String) {
+fn render_summary_fields(fields: &[SummaryField], page: &mut String) {
     page.push_str("<dl class=\"facts\">\n");
     for (label, line) in fields {
-        let _ = writeln!(page, "<dt>{label}</dt><dd>{}</dd>", inline(line));
+        let _ = writeln!(page, "<dt>{label}</dt><dd>{}</dd>", render_rich_text(line));
     }
     page.push_str("</dl>\n");
 }
 
-fn table(table: &ReportTable, page: &mut String) {
+fn render_table(table: &ReportTable, page: &mut String) {
     page.push_str("<table>\n");
-    if !table.head.is_empty() {
-        let head: String = table.head.iter().map(|name| format!("<th>{name}</th>")).collect();
+    if !table.header.is_empty() {
+        let head: String = table.header.iter().map(|name| format!("<th>{name}</th>")).collect();
         let _ = writeln!(page, "<tr>{head}</tr>");
     }
     for TableRow { id, cells } in &table.rows {
         let id = id.map_or_else(String::new, |id| format!(" id=\"{id}\""));
-        let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", inside(cell))).collect();
+        let cells: String =
+            cells.iter().map(|cell| format!("<td>{}</td>", render_cell(cell))).collect();
         let _ = writeln!(page, "<tr{id}>{cells}</tr>");
     }
     page.push_str("</table>\n");
 }
 
-fn inside(cell: &TableCell) -> String {
-    let notes = cell.notes.iter().map(|note| format!("<small>{}</small>", inline(note)));
-    inline(&cell.text) + &notes.collect::<String>()
+fn render_cell(cell: &TableCell) -> String {
+    let notes = cell.notes.iter().map(|note| format!("<small>{}</small>", render_rich_text(note)));
+    render_rich_text(&cell.text) + &notes.collect::<String>()
 }
 
 #[cfg(test)]
@@ -102,10 +103,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_in_a_text_is_more_than_text() {
+    fn html_markup_and_invisible_characters_are_escaped() {
         let hostile = "</script><img src=x onerror=\"a\">&\u{202e}gpj\u{0}é日";
         let safe =
             "&lt;/script&gt;&lt;img src=x onerror=&quot;a&quot;&gt;&amp;\\u{202e}gpj\\u{0}é日";
-        assert_eq!(esc(hostile), safe);
+        assert_eq!(escape_html(hostile), safe);
     }
 }

@@ -10,7 +10,7 @@ mod xlsx;
 
 use std::io::{self, Write};
 
-pub(crate) use formatting::visible;
+pub(crate) use formatting::escape_invisible;
 
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult, TestStatus};
@@ -38,7 +38,7 @@ enum TextStyle {
 /// A run of text in one style.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct TextSpan {
-    tone: TextStyle,
+    style: TextStyle,
     text: String,
     /// A link target within the pack.
     link: Option<String>,
@@ -46,12 +46,12 @@ struct TextSpan {
 
 type RichText = Vec<TextSpan>;
 
-fn piece(tone: TextStyle, text: impl Into<String>) -> TextSpan {
-    TextSpan { tone, text: text.into(), link: None }
+fn styled_span(tone: TextStyle, text: impl Into<String>) -> TextSpan {
+    TextSpan { style: tone, text: text.into(), link: None }
 }
 
-fn plain(text: impl Into<String>) -> RichText {
-    vec![piece(TextStyle::Plain, text)]
+fn plain_text(text: impl Into<String>) -> RichText {
+    vec![styled_span(TextStyle::Plain, text)]
 }
 
 /// A table cell with optional notes in smaller type.
@@ -77,8 +77,8 @@ struct TableRow {
 /// A table. `shares` gives the column widths in percent.
 #[derive(Debug)]
 struct ReportTable {
-    head: &'static [&'static str],
-    shares: &'static [u8],
+    header: &'static [&'static str],
+    width_percents: &'static [u8],
     rows: Vec<TableRow>,
 }
 
@@ -103,7 +103,7 @@ type SummaryField = (&'static str, RichText);
 struct Report {
     title: String,
     /// A warning shown above the title if the records failed verification.
-    alarm: Option<String>,
+    integrity_warning: Option<String>,
     identification: Vec<SummaryField>,
     conclusion: RichText,
     results: Vec<SummaryField>,
@@ -113,26 +113,26 @@ struct Report {
 
 impl Report {
     fn new(evidence: &Evidence) -> Self {
-        let controls = evidence.setup.framework.controls();
-        let alarm = evidence.doubts.first();
+        let controls = evidence.options.framework.controls();
+        let alarm = evidence.integrity_errors.first();
         Self {
             title: format!("Database Access Evidence Report: {}", controls.title),
-            alarm: alarm.map(|doubt| format!("Do not rely on this report: {doubt}.")),
-            identification: summary::identification(evidence),
-            conclusion: summary::conclusion(evidence),
-            results: summary::results(evidence),
-            sections: sections::sections(evidence, controls),
+            integrity_warning: alarm.map(|doubt| format!("Do not rely on this report: {doubt}.")),
+            identification: summary::identification_fields(evidence),
+            conclusion: summary::overall_conclusion(evidence),
+            results: summary::result_fields(evidence),
+            sections: sections::build_sections(evidence, controls),
         }
     }
 }
 
-fn words(line: &RichText) -> String {
+fn strip_styling(line: &RichText) -> String {
     line.iter().map(|piece| piece.text.as_str()).collect()
 }
 
 /// Returns the conclusion without styling.
 pub(crate) fn conclusion_text(evidence: &Evidence) -> String {
-    words(&summary::conclusion(evidence))
+    strip_styling(&summary::overall_conclusion(evidence))
 }
 
 /// Returns a test's result in the words that every document uses.
@@ -149,7 +149,7 @@ fn result_span(outcome: &TestResult) -> TextSpan {
         TestStatus::ManualReview if items == 0 => TextStyle::Soft,
         TestStatus::Inconclusive | TestStatus::ManualReview => TextStyle::Look,
     };
-    piece(tone, outcome.status.describe(outcome.kind, items))
+    styled_span(tone, outcome.status.describe(outcome.kind, items))
 }
 
 impl TestStatus {
@@ -159,25 +159,25 @@ impl TestStatus {
         match self {
             Self::NoExceptions => "No exceptions noted".to_owned(),
             Self::ExceptionsNoted if kind == TestKind::Completeness => {
-                formatting::count(items, "gap noted", "gaps noted")
+                formatting::pluralize(items, "gap noted", "gaps noted")
             }
             Self::ExceptionsNoted => {
-                formatting::count(items, "exception noted", "exceptions noted")
+                formatting::pluralize(items, "exception noted", "exceptions noted")
             }
             Self::Inconclusive => "Inconclusive".to_owned(),
             Self::NotTested => "No occurrences".to_owned(),
             Self::ManualReview if items == 0 => "Nothing to review".to_owned(),
-            Self::ManualReview => formatting::count(items, "item to review", "items to review"),
+            Self::ManualReview => formatting::pluralize(items, "item to review", "items to review"),
         }
     }
 }
 
 /// Renders the report in the format that `name` implies.
-pub(crate) fn write(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_report(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
     let report = Report::new(evidence);
     match name {
-        HTML => out.write_all(html::page(&report).as_bytes()),
-        PDF => out.write_all(&pdf::document(&report, &evidence.setup)),
-        _ => out.write_all(&sheets::workbook(&report, evidence)?),
+        HTML => out.write_all(html::render_page(&report).as_bytes()),
+        PDF => out.write_all(&pdf::render_pdf(&report, &evidence.options)),
+        _ => out.write_all(&sheets::build_workbook(&report, evidence)?),
     }
 }

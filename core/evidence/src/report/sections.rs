@@ -2,10 +2,10 @@
 
 use sha2::{Digest, Sha256};
 
-use super::formatting::{grouped, short};
+use super::formatting::{grouped, truncate_escaped};
 use super::{
-    ContentBlock, ReportTable, Section, TableCell, TableRow, TextSpan, TextStyle, piece, plain,
-    result_span,
+    ContentBlock, ReportTable, Section, TableCell, TableRow, TextSpan, TextStyle, plain_text,
+    result_span, styled_span,
 };
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult};
@@ -17,25 +17,25 @@ const COMMANDS: &str = "writ evidence verify DIR --key checkpoint.pub\npython3 v
 /// Maximum number of items listed per test. `results.json` has all of them.
 const ITEMS_SHOWN_MAX: usize = 20;
 
-fn soft(text: impl Into<String>) -> ContentBlock {
-    ContentBlock::Paragraph(vec![piece(TextStyle::Soft, text)])
+fn muted_paragraph(text: impl Into<String>) -> ContentBlock {
+    ContentBlock::Paragraph(vec![styled_span(TextStyle::Soft, text)])
 }
 
-fn row(cells: Vec<TableCell>) -> TableRow {
+fn table_row(cells: Vec<TableCell>) -> TableRow {
     TableRow { id: None, cells }
 }
 
-pub(super) fn sections(evidence: &Evidence, controls: &ControlCatalog) -> Vec<Section> {
+pub(super) fn build_sections(evidence: &Evidence, controls: &ControlCatalog) -> Vec<Section> {
     let section = |title: &str, about: &str, tables: Vec<ContentBlock>| Section {
         title: title.to_owned(),
-        blocks: [soft(about)].into_iter().chain(tables).collect(),
+        blocks: [muted_paragraph(about)].into_iter().chain(tables).collect(),
     };
     let mut review = vec![
         test_table(evidence, TestKind::Review),
-        ContentBlock::Paragraph(vec![piece(TextStyle::Strong, "Items to review")]),
+        ContentBlock::Paragraph(vec![styled_span(TextStyle::Strong, "Items to review")]),
         item_table(evidence, &[TestKind::Review]),
     ];
-    review.extend(unknown_leavers(evidence));
+    review.extend(unknown_leavers_note(evidence));
     vec![
         section(
             "Exceptions and gaps noted",
@@ -57,18 +57,18 @@ pub(super) fn sections(evidence: &Evidence, controls: &ControlCatalog) -> Vec<Se
             "A reviewer must decide whether these activities were appropriate. Repeated activity is listed once, at its first occurrence.",
             review,
         ),
-        shown(evidence, controls),
-        not_shown(evidence, controls),
-        limits(evidence),
-        checking(evidence),
+        controls_section(evidence, controls),
+        not_covered_section(evidence, controls),
+        thresholds_section(evidence),
+        verification_section(evidence),
     ]
 }
 
-fn linked(text: &str, to: String) -> TextSpan {
-    TextSpan { tone: TextStyle::Plain, text: text.to_owned(), link: Some(to) }
+fn link_span(text: &str, to: String) -> TextSpan {
+    TextSpan { style: TextStyle::Plain, text: text.to_owned(), link: Some(to) }
 }
 
-fn overflow(total: usize) -> Option<String> {
+fn overflow_note(total: usize) -> Option<String> {
     let more = total.saturating_sub(ITEMS_SHOWN_MAX);
     (more > 0).then(|| format!("{} more in results.json", grouped(more as u64)))
 }
@@ -76,21 +76,23 @@ fn overflow(total: usize) -> Option<String> {
 /// Lists the user, time and object of each item that tests of these kinds found.
 fn item_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock {
     let mut rows = Vec::new();
-    for test in kinds.iter().flat_map(|kind| evidence.of_kind(*kind)) {
+    for test in kinds.iter().flat_map(|kind| evidence.results_of_kind(*kind)) {
         let details = test.details.iter().take(ITEMS_SHOWN_MAX);
-        let details =
-            details.map(|item| [short(&item.user), item.time.short(), short(&item.object)]);
-        let more = overflow(test.details.len()).map(|more| [String::new(), String::new(), more]);
+        let details = details.map(|item| {
+            [truncate_escaped(&item.user), item.time.short(), truncate_escaped(&item.object)]
+        });
+        let more =
+            overflow_note(test.details.len()).map(|more| [String::new(), String::new(), more]);
         for cells in details.chain(more) {
             let cells = [test.title.to_owned()].into_iter().chain(cells);
-            rows.push(row(cells.map(|text| plain(text).into()).collect()));
+            rows.push(table_row(cells.map(|text| plain_text(text).into()).collect()));
         }
     }
     if rows.is_empty() {
-        return ContentBlock::Paragraph(plain("No items."));
+        return ContentBlock::Paragraph(plain_text("No items."));
     }
     let head = &["Test", "User", "Time (UTC)", "Object"];
-    ContentBlock::Table(ReportTable { head, shares: &[30, 18, 20, 32], rows })
+    ContentBlock::Table(ReportTable { header: head, width_percents: &[30, 18, 20, 32], rows })
 }
 
 fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
@@ -98,68 +100,72 @@ fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
         let TestResult { id, title, description, found, .. } = outcome;
         let cells = vec![
             TableCell {
-                text: vec![piece(TextStyle::Strong, *title)],
-                notes: vec![plain(description.procedure), plain(format!("Test ID: {id}"))],
+                text: vec![styled_span(TextStyle::Strong, *title)],
+                notes: vec![
+                    plain_text(description.procedure),
+                    plain_text(format!("Test ID: {id}")),
+                ],
             },
             TableCell {
-                text: plain(grouped(found.cases)),
-                notes: vec![plain(description.population)],
+                text: plain_text(grouped(found.cases)),
+                notes: vec![plain_text(description.population)],
             },
             TableCell {
                 text: vec![result_span(outcome)],
-                notes: vec![vec![linked("SQL", format!("queries/{id}.sql"))]],
+                notes: vec![vec![link_span("SQL", format!("queries/{id}.sql"))]],
             },
         ];
         TableRow { id: Some(outcome.id), cells }
     };
-    let rows = evidence.of_kind(kind).map(test).collect();
+    let rows = evidence.results_of_kind(kind).map(test).collect();
     let head = &["Test performed", "Population", "Result"];
-    ContentBlock::Table(ReportTable { head, shares: &[56, 22, 22], rows })
+    ContentBlock::Table(ReportTable { header: head, width_percents: &[56, 22, 22], rows })
 }
 
-fn unknown_leavers(evidence: &Evidence) -> Option<ContentBlock> {
+fn unknown_leavers_note(evidence: &Evidence) -> Option<ContentBlock> {
     let all = &evidence.unknown_leavers;
-    let names = all.iter().take(ITEMS_SHOWN_MAX).map(|name| short(name));
-    let names = names.chain(overflow(all.len())).collect::<Vec<_>>().join(", ");
+    let names = all.iter().take(ITEMS_SHOWN_MAX).map(|name| truncate_escaped(name));
+    let names = names.chain(overflow_note(all.len())).collect::<Vec<_>>().join(", ");
     let text = format!("People on the termination list who have no account in Writ: {names}");
-    (!all.is_empty()).then(|| ContentBlock::Paragraph(plain(text)))
+    (!all.is_empty()).then(|| ContentBlock::Paragraph(plain_text(text)))
 }
 
 /// Lists the results of a control's tests.
-fn tests(evidence: &Evidence, control: &Control) -> TableCell {
+fn control_results_cell(evidence: &Evidence, control: &Control) -> TableCell {
     let test = |id: &String| match evidence.result(id) {
         Some(outcome) => {
             vec![
-                linked(outcome.title, format!("#{id}")),
-                piece(TextStyle::Plain, ": "),
+                link_span(outcome.title, format!("#{id}")),
+                styled_span(TextStyle::Plain, ": "),
                 result_span(outcome),
             ]
         }
         None => {
-            let title = evidence.not_shown.iter().find(|test| test.id == id).map(|test| test.title);
-            plain(format!("{}: Not tested", title.unwrap_or_default()))
+            let title =
+                evidence.skipped_tests.iter().find(|test| test.id == id).map(|test| test.title);
+            plain_text(format!("{}: Not tested", title.unwrap_or_default()))
         }
     };
     TableCell { text: Vec::new(), notes: control.tests.iter().map(test).collect() }
 }
 
-fn shown(evidence: &Evidence, controls: &ControlCatalog) -> Section {
+fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
     let control = |control: &Control| {
         let Control { id, title, question, limit, objectives, others, .. } = control;
         let mut notes = Vec::new();
         if !limit.is_empty() {
-            notes.push(plain(format!("Limitation: {limit}")));
+            notes.push(plain_text(format!("Limitation: {limit}")));
         }
         if !objectives.is_empty() {
             let all = objectives.len() as u64 + u64::from(*others);
             let these = objectives.join(", ");
-            notes.push(plain(format!("Objectives: {} of {all} ({these})", objectives.len())));
+            notes.push(plain_text(format!("Objectives: {} of {all} ({these})", objectives.len())));
         }
-        let title = if title.is_empty() { Vec::new() } else { vec![plain(title)] };
-        row(vec![
-            TableCell { text: vec![piece(TextStyle::Strong, id)], notes: title },
-            TableCell { text: plain(question), notes },
-            tests(evidence, control),
+        let title = if title.is_empty() { Vec::new() } else { vec![plain_text(title)] };
+        table_row(vec![
+            TableCell { text: vec![styled_span(TextStyle::Strong, id)], notes: title },
+            TableCell { text: plain_text(question), notes },
+            control_results_cell(evidence, control),
         ])
     };
     let head = &["Control", "Objective for database access", "Tests"];
@@ -168,17 +174,17 @@ fn shown(evidence: &Evidence, controls: &ControlCatalog) -> Section {
     Section {
         title: format!("Mapping to {}", controls.title),
         blocks: vec![
-            soft(about),
-            ContentBlock::Table(ReportTable { head, shares: &[16, 32, 52], rows }),
+            muted_paragraph(about),
+            ContentBlock::Table(ReportTable { header: head, width_percents: &[16, 32, 52], rows }),
         ],
     }
 }
 
-fn not_shown(evidence: &Evidence, controls: &ControlCatalog) -> Section {
+fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
     let line = |what: &str, why: &str, elsewhere: &str| {
-        row([what, why, elsewhere].map(|text| plain(text).into()).into())
+        table_row([what, why, elsewhere].map(|text| plain_text(text).into()).into())
     };
-    let tests = evidence.not_shown.iter().map(|t| line(t.title, t.why, t.elsewhere));
+    let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.why, t.elsewhere));
     let mut rows: Vec<TableRow> = tests.collect();
     let (told, untold): (Vec<_>, Vec<_>) =
         controls.not_shown.iter().partition(|control| !control.why.is_empty());
@@ -189,8 +195,8 @@ fn not_shown(evidence: &Evidence, controls: &ControlCatalog) -> Section {
         rows.push(line(&ids.join(", "), why, "Other systems"));
     }
     let table = ReportTable {
-        head: &["Item", "Reason", "Source of evidence"],
-        shares: &[34, 33, 33],
+        header: &["Item", "Reason", "Source of evidence"],
+        width_percents: &[34, 33, 33],
         rows,
     };
     Section {
@@ -199,8 +205,8 @@ fn not_shown(evidence: &Evidence, controls: &ControlCatalog) -> Section {
     }
 }
 
-fn limits(evidence: &Evidence) -> Section {
-    let settings = &evidence.setup.settings;
+fn thresholds_section(evidence: &Evidence) -> Section {
+    let settings = &evidence.options.settings;
     let limits = [
         (
             "Maximum inactivity before an account is dormant",
@@ -218,26 +224,30 @@ fn limits(evidence: &Evidence) -> Section {
             settings.outcome_before.short(),
         ),
     ];
-    let limit = |(what, limit): (&str, String)| row(vec![plain(what).into(), plain(limit).into()]);
+    let limit = |(what, limit): (&str, String)| {
+        table_row(vec![plain_text(what).into(), plain_text(limit).into()])
+    };
     let rows = limits.into_iter().map(limit).collect();
     let about = "The preparer chose these thresholds. Compare them with the written policy.";
     Section {
         title: "Thresholds".to_owned(),
         blocks: vec![
-            ContentBlock::Table(ReportTable { head: &[], shares: &[70, 30], rows }),
-            soft(about),
+            ContentBlock::Table(ReportTable { header: &[], width_percents: &[70, 30], rows }),
+            muted_paragraph(about),
         ],
     }
 }
 
-fn checking(evidence: &Evidence) -> Section {
-    let (seals, counts) = (&evidence.seals, evidence.counts);
+fn verification_section(evidence: &Evidence) -> Section {
+    let (seals, counts) = (&evidence.checkpoints, evidence.counts);
     let last = &seals.last.content;
-    let texts = if evidence.setup.with_text { "includes" } else { "does not include" };
-    let (say, code) =
-        (|text: String| piece(TextStyle::Plain, text), |text: &str| piece(TextStyle::Code, text));
+    let texts = if evidence.options.with_text { "includes" } else { "does not include" };
+    let (say, code) = (
+        |text: String| styled_span(TextStyle::Plain, text),
+        |text: &str| styled_span(TextStyle::Code, text),
+    );
     let (whole, bare, partial) =
-        (grouped(counts.whole), grouped(counts.bare), grouped(counts.partial));
+        (grouped(counts.complete), grouped(counts.stripped), grouped(counts.redacted));
     let records = vec![
         say(format!("The records are verified against checkpoint {} of audit log ", last.number)),
         code(&last.lake),
@@ -257,14 +267,14 @@ fn checking(evidence: &Evidence) -> Section {
         say(". Obtain the public key from the organization through a separate channel.".to_owned()),
     ];
     let made =
-        format!("Generated {} by {}.", evidence.setup.made_at.short(), evidence.setup.made_by);
+        format!("Generated {} by {}.", evidence.options.made_at.short(), evidence.options.made_by);
     Section {
         title: "How to verify this report".to_owned(),
         blocks: vec![
             ContentBlock::Paragraph(records),
             ContentBlock::Commands(COMMANDS),
             ContentBlock::Paragraph(script),
-            soft(made),
+            muted_paragraph(made),
         ],
     }
 }

@@ -5,8 +5,8 @@ use std::io;
 use serde_json::Value;
 
 use super::summary::INTRODUCTION;
-use super::xlsx::{Sheet, SheetCell, file};
-use super::{Report, result_text, words};
+use super::xlsx::{Sheet, SheetCell, build_xlsx};
+use super::{Report, result_text, strip_styling};
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult};
 use crate::tables::{SHAPES, TableShape};
@@ -17,44 +17,49 @@ const NARROW: u8 = 14;
 const MEDIUM: u8 = 24;
 const WIDE: u8 = 60;
 
-fn text(text: impl Into<String>) -> SheetCell {
+fn text_cell(text: impl Into<String>) -> SheetCell {
     SheetCell::Text(text.into())
 }
 
-fn number(number: u64) -> SheetCell {
+fn number_cell(number: u64) -> SheetCell {
     SheetCell::Number(number.into())
 }
 
 /// Adds a row that says how many rows were omitted.
-fn more(sheet: &mut Sheet, left: usize, file: &str) {
+fn add_omitted_count_row(sheet: &mut Sheet, left: usize, file: &str) {
     if left > 0 {
-        sheet.row([text(format!("{left} more rows are in {file}"))]);
+        sheet.add_row([text_cell(format!("{left} more rows are in {file}"))]);
     }
 }
 
-pub(super) fn workbook(report: &Report, evidence: &Evidence) -> io::Result<Vec<u8>> {
-    let mut sheets = vec![first(report), tests(evidence), found(evidence), not_shown(evidence)];
+pub(super) fn build_workbook(report: &Report, evidence: &Evidence) -> io::Result<Vec<u8>> {
+    let mut sheets = vec![
+        summary_sheet(report),
+        tests_sheet(evidence),
+        findings_sheet(evidence),
+        not_covered_sheet(evidence),
+    ];
     for shape in SHAPES {
-        sheets.push(table(evidence, shape)?);
+        sheets.push(population_sheet(evidence, shape)?);
     }
-    file(&report.title, evidence.setup.made_at, &sheets)
+    build_xlsx(&report.title, evidence.options.made_at, &sheets)
 }
 
-fn first(report: &Report) -> Sheet {
+fn summary_sheet(report: &Report) -> Sheet {
     let mut sheet = Sheet::new("report", vec![NARROW, 2 * WIDE]);
-    for title in report.alarm.iter().chain([&report.title]) {
-        sheet.row([SheetCell::Title(title.clone())]);
-        sheet.row([]);
+    for title in report.integrity_warning.iter().chain([&report.title]) {
+        sheet.add_row([SheetCell::Title(title.clone())]);
+        sheet.add_row([]);
     }
-    sheet.row([text(""), text(INTRODUCTION)]);
+    sheet.add_row([text_cell(""), text_cell(INTRODUCTION)]);
     let conclusion = ("Conclusion", report.conclusion.clone());
     for (label, line) in report.identification.iter().chain([&conclusion]).chain(&report.results) {
-        sheet.row([text(*label), text(words(line))]);
+        sheet.add_row([text_cell(*label), text_cell(strip_styling(line))]);
     }
     sheet
 }
 
-fn tests(evidence: &Evidence) -> Sheet {
+fn tests_sheet(evidence: &Evidence) -> Sheet {
     let columns = [
         ("Test ID", MEDIUM),
         ("Test", WIDE),
@@ -64,17 +69,17 @@ fn tests(evidence: &Evidence) -> Sheet {
         ("Items found", NARROW),
         ("Result", MEDIUM),
     ];
-    let mut sheet = Sheet::head("tests", &columns);
+    let mut sheet = Sheet::with_header("tests", &columns);
     for outcome in &evidence.results {
         let TestResult { id, title, description, found, .. } = outcome;
-        let names = [*id, title, description.procedure, description.population].map(text);
-        let (cases, items) = (number(found.cases), number(found.items.len() as u64));
-        sheet.row(names.into_iter().chain([cases, items, text(result_text(outcome))]));
+        let names = [*id, title, description.procedure, description.population].map(text_cell);
+        let (cases, items) = (number_cell(found.cases), number_cell(found.items.len() as u64));
+        sheet.add_row(names.into_iter().chain([cases, items, text_cell(result_text(outcome))]));
     }
     sheet
 }
 
-fn found(evidence: &Evidence) -> Sheet {
+fn findings_sheet(evidence: &Evidence) -> Sheet {
     let columns = [
         ("Test", WIDE),
         ("Type", NARROW),
@@ -82,7 +87,7 @@ fn found(evidence: &Evidence) -> Sheet {
         ("Time (UTC)", MEDIUM),
         ("Object", WIDE),
     ];
-    let mut sheet = Sheet::head("findings", &columns);
+    let mut sheet = Sheet::with_header("findings", &columns);
     let mut left = 0;
     for TestResult { title, kind, details, .. } in &evidence.results {
         let kind = match kind {
@@ -91,37 +96,46 @@ fn found(evidence: &Evidence) -> Sheet {
             TestKind::Review => "Review item",
         };
         for detail in details.iter().take(ROWS_MAX) {
-            let (user, time) = (text(&detail.user), SheetCell::Time(detail.time));
-            sheet.row([text(*title), text(kind), user, time, text(&detail.object)]);
+            let (user, time) = (text_cell(&detail.user), SheetCell::Time(detail.time));
+            sheet.add_row([
+                text_cell(*title),
+                text_cell(kind),
+                user,
+                time,
+                text_cell(&detail.object),
+            ]);
         }
         left += details.len().saturating_sub(ROWS_MAX);
     }
-    more(&mut sheet, left, "results.json");
+    add_omitted_count_row(&mut sheet, left, "results.json");
     sheet
 }
 
-fn not_shown(evidence: &Evidence) -> Sheet {
+fn not_covered_sheet(evidence: &Evidence) -> Sheet {
     let columns = [("Item", WIDE), ("Reason", WIDE), ("Source of evidence", WIDE)];
-    let mut sheet = Sheet::head("not covered", &columns);
-    for test in &evidence.not_shown {
-        sheet.row([test.title, test.why, test.elsewhere].map(text));
+    let mut sheet = Sheet::with_header("not covered", &columns);
+    for test in &evidence.skipped_tests {
+        sheet.add_row([test.title, test.why, test.elsewhere].map(text_cell));
     }
-    for control in &evidence.setup.framework.controls().not_shown {
-        sheet.row([&control.id, &control.why, &control.elsewhere].map(text));
+    for control in &evidence.options.framework.controls().not_shown {
+        sheet.add_row([&control.id, &control.why, &control.elsewhere].map(text_cell));
     }
     sheet
 }
 
-fn table(evidence: &Evidence, TableShape { name, columns }: &TableShape) -> io::Result<Sheet> {
+fn population_sheet(
+    evidence: &Evidence,
+    TableShape { name, columns }: &TableShape,
+) -> io::Result<Sheet> {
     let head: Vec<(&str, u8)> = columns.iter().map(|(name, _)| (*name, MEDIUM)).collect();
-    let mut sheet = Sheet::head(name, &head);
+    let mut sheet = Sheet::with_header(name, &head);
     let (rows, mut begin) = (evidence.tables.rows(name)?, Vec::new());
     rows.write(ROWS_MAX, &mut begin)?;
     for line in begin.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let row: Value = serde_json::from_slice(line)?;
-        sheet.row(columns.iter().map(|(column, kind)| cell(row.get(column), kind)));
+        sheet.add_row(columns.iter().map(|(column, kind)| json_to_cell(row.get(column), kind)));
     }
-    more(
+    add_omitted_count_row(
         &mut sheet,
         rows.count().saturating_sub(ROWS_MAX),
         &format!("populations/{name}.jsonl.gz"),
@@ -129,13 +143,13 @@ fn table(evidence: &Evidence, TableShape { name, columns }: &TableShape) -> io::
     Ok(sheet)
 }
 
-fn cell(value: Option<&Value>, kind: &str) -> SheetCell {
+fn json_to_cell(value: Option<&Value>, kind: &str) -> SheetCell {
     match value {
         Some(Value::Bool(is)) => SheetCell::Flag(*is),
         Some(Value::Number(number)) => SheetCell::Number(number.clone()),
         Some(Value::String(value)) => match value.parse() {
             Ok(at) if kind == "TIMESTAMP" => SheetCell::Time(at),
-            _ => text(value),
+            _ => text_cell(value),
         },
         Some(Value::Null | Value::Array(_) | Value::Object(_)) | None => SheetCell::Empty,
     }

@@ -1,7 +1,7 @@
 //! Page 1 of the report: identification, conclusion and summary of results.
 
-use super::formatting::{count, grouped, names};
-use super::{RichText, SummaryField, TextStyle, piece, plain, result_span};
+use super::formatting::{format_name_list, grouped, pluralize};
+use super::{RichText, SummaryField, TextStyle, plain_text, result_span, styled_span};
 use crate::checks::TestKind;
 use crate::evidence::{ConnectionTotals, Evidence, TestResult, TestStatus};
 
@@ -11,49 +11,55 @@ const CONTROLS_SHOWN_MAX: usize = 9;
 pub(super) const INTRODUCTION: &str = "This report tests the controls over access to the databases in scope. It was generated from the audit log of Writ, a gateway that authorizes and records each database statement. It is evidence for an audit, not an auditor's opinion.";
 
 /// Returns the fields that identify the report.
-pub(super) fn identification(evidence: &Evidence) -> Vec<SummaryField> {
-    let (tables, setup) = (&evidence.tables, &evidence.setup);
+pub(super) fn identification_fields(evidence: &Evidence) -> Vec<SummaryField> {
+    let (tables, setup) = (&evidence.tables, &evidence.options);
     let (from, to) = (setup.settings.period_start.short(), setup.settings.period_end.short());
     let counted = tables.server_sessions.iter().map(|row| &row.database);
     let scope = format!(
         "Databases: {}. Activity: {}, {}, {}.",
-        names(tables.sessions.iter().map(|row| &row.database).chain(counted)),
-        count(tables.accounts.len(), "account", "accounts"),
-        count(tables.sessions.len(), "client session", "client sessions"),
-        count(tables.statements.len(), "SQL statement", "SQL statements"),
+        format_name_list(tables.sessions.iter().map(|row| &row.database).chain(counted)),
+        pluralize(tables.accounts.len(), "account", "accounts"),
+        pluralize(tables.sessions.len(), "client session", "client sessions"),
+        pluralize(tables.statements.len(), "SQL statement", "SQL statements"),
     );
     let system = setup.system.as_deref().unwrap_or("PostgreSQL databases accessed through Writ");
     let preparer = setup.preparer.as_deref().unwrap_or("Not stated");
     vec![
-        ("Organization", plain(setup.organization.as_deref().unwrap_or("Not stated"))),
-        ("System", plain(system)),
-        ("Period", plain(format!("{from} to {to} (UTC, end exclusive)"))),
-        ("Scope", plain(scope)),
-        ("Prepared by", plain(format!("{preparer}, on {}", setup.made_at.day().short()))),
+        ("Organization", plain_text(setup.organization.as_deref().unwrap_or("Not stated"))),
+        ("System", plain_text(system)),
+        ("Period", plain_text(format!("{from} to {to} (UTC, end exclusive)"))),
+        ("Scope", plain_text(scope)),
+        (
+            "Prepared by",
+            plain_text(format!("{preparer}, on {}", setup.made_at.start_of_day().short())),
+        ),
     ]
 }
 
 /// Returns the overall conclusion: a verdict, then the reason for it.
-pub(super) fn conclusion(evidence: &Evidence) -> RichText {
-    let tests = || evidence.of_kind(TestKind::Exception);
+pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
+    let tests = || evidence.results_of_kind(TestKind::Exception);
     let tested = tests().filter(|test| test.found.cases > 0).count();
     let failed = tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
-    let is_complete = evidence.incomplete().is_empty();
+    let is_complete = evidence.completeness_gaps().is_empty();
     let (tone, verdict) = match (failed, tested) {
-        _ if !evidence.doubts.is_empty() => {
+        _ if !evidence.integrity_errors.is_empty() => {
             let reason = " The audit log does not match its signed checkpoints.";
-            return vec![piece(TextStyle::Bad, "No conclusion."), piece(TextStyle::Plain, reason)];
+            return vec![
+                styled_span(TextStyle::Bad, "No conclusion."),
+                styled_span(TextStyle::Plain, reason),
+            ];
         }
         (1.., _) => (TextStyle::Bad, "Exceptions noted."),
         (0, 0) => (TextStyle::Look, "No conclusion."),
         (0, _) if is_complete => (TextStyle::Good, "No exceptions noted."),
         (0, _) => (TextStyle::Look, "Qualified: the evidence is incomplete."),
     };
-    let tests = count(tested, "control test", "control tests");
-    let mut reason = match evidence.exceptions() {
+    let tests = pluralize(tested, "control test", "control tests");
+    let mut reason = match evidence.exception_count() {
         0 => format!(" Testing found no exceptions in {tests}."),
         all => {
-            let exceptions = count(all, "exception", "exceptions");
+            let exceptions = pluralize(all, "exception", "exceptions");
             format!(" Testing found {exceptions} in {failed} of {tests}.")
         }
     };
@@ -62,113 +68,124 @@ pub(super) fn conclusion(evidence: &Evidence) -> RichText {
     } else {
         " The audit log may not cover all database activity; see Completeness below."
     });
-    vec![piece(tone, verdict), piece(TextStyle::Plain, reason)]
+    vec![styled_span(tone, verdict), styled_span(TextStyle::Plain, reason)]
 }
 
 /// Returns the fields that support the conclusion. Fields with nothing to report are omitted.
-pub(super) fn results(evidence: &Evidence) -> Vec<SummaryField> {
+pub(super) fn result_fields(evidence: &Evidence) -> Vec<SummaryField> {
     let fields = [
-        ("Exceptions", exceptions(evidence)),
-        ("Completeness", completeness(evidence)),
-        ("Direct access", direct_access(evidence)),
-        ("Manual review", manual_review(evidence)),
-        ("Not tested", not_tested(evidence)),
-        ("Out of scope", out_of_scope(evidence)),
-        ("Unverified", unverified(evidence)),
-        ("Erased", erased(evidence)),
+        ("Exceptions", describe_exceptions(evidence)),
+        ("Completeness", describe_completeness(evidence)),
+        ("Direct access", describe_direct_access(evidence)),
+        ("Manual review", describe_manual_review(evidence)),
+        ("Not tested", describe_untested(evidence)),
+        ("Out of scope", describe_out_of_scope(evidence)),
+        ("Unverified", describe_redacted_records(evidence)),
+        ("Erased", describe_erased_sql(evidence)),
     ];
     fields.into_iter().filter(|(_, line)| !line.is_empty()).collect()
 }
 
-fn exceptions(evidence: &Evidence) -> RichText {
-    let failed = evidence.of_kind(TestKind::Exception).filter(|test| !test.found.items.is_empty());
+fn describe_exceptions(evidence: &Evidence) -> RichText {
+    let failed =
+        evidence.results_of_kind(TestKind::Exception).filter(|test| !test.found.items.is_empty());
     let entry = |test: &TestResult| format!("\"{}\" ({})", test.title, test.found.items.len());
     let list = failed.map(entry).collect::<Vec<_>>().join("; ");
     if list.is_empty() {
-        return plain("None.");
+        return plain_text("None.");
     }
-    plain(format!(
+    plain_text(format!(
         "These tests failed: {list}. Section 1 gives the user, time and object of each exception."
     ))
 }
 
-fn completeness(evidence: &Evidence) -> RichText {
-    if !evidence.doubts.is_empty() {
-        return vec![piece(TextStyle::Bad, "Unknown: the audit log failed verification.")];
+fn describe_completeness(evidence: &Evidence) -> RichText {
+    if !evidence.integrity_errors.is_empty() {
+        return vec![styled_span(TextStyle::Bad, "Unknown: the audit log failed verification.")];
     }
-    let records = grouped(evidence.seals.end() - evidence.seals.begin());
-    let sources = count(evidence.tables.streams.len(), "source", "sources");
+    let records = grouped(evidence.checkpoints.end_index() - evidence.checkpoints.start_index());
+    let sources = pluralize(evidence.tables.streams.len(), "source", "sources");
     let signed = format!(". Signed checkpoints cover {records} audit records from {sources}.");
-    let gaps = evidence.incomplete().join("; ");
+    let gaps = evidence.completeness_gaps().join("; ");
     if gaps.is_empty() {
-        return vec![piece(TextStyle::Good, "Complete"), piece(TextStyle::Plain, signed)];
+        return vec![
+            styled_span(TextStyle::Good, "Complete"),
+            styled_span(TextStyle::Plain, signed),
+        ];
     }
-    vec![piece(TextStyle::Bad, "Incomplete"), piece(TextStyle::Plain, format!(": {gaps}{signed}"))]
+    vec![
+        styled_span(TextStyle::Bad, "Incomplete"),
+        styled_span(TextStyle::Plain, format!(": {gaps}{signed}")),
+    ]
 }
 
 /// Compares the databases' own connection counts with Writ's.
-fn direct_access(evidence: &Evidence) -> RichText {
-    let counts = match evidence.around() {
-        Some(ConnectionTotals { counted, through, .. }) => format!(
-            " in the test for connections that bypassed Writ. On reconciled days, the databases counted {} connections and Writ opened {}.",
-            grouped(counted),
-            grouped(through)
-        ),
+fn describe_direct_access(evidence: &Evidence) -> RichText {
+    let counts = match evidence.connection_totals() {
+        Some(ConnectionTotals { counted_by_server: counted, opened_by_edges: through, .. }) => {
+            format!(
+                " in the test for connections that bypassed Writ. On reconciled days, the databases counted {} connections and Writ opened {}.",
+                grouped(counted),
+                grouped(through)
+            )
+        }
         None => " in the test for connections that bypassed Writ. No day could be reconciled."
             .to_owned(),
     };
     let result = evidence.result("nobody-went-around").map(result_span);
-    result.into_iter().chain(plain(counts)).collect()
+    result.into_iter().chain(plain_text(counts)).collect()
 }
 
-fn manual_review(evidence: &Evidence) -> RichText {
-    let items = evidence.of_kind(TestKind::Review).map(|test| test.found.items.len()).sum();
-    let items = count(items, "item needs", "items need");
-    plain(format!("{items} a reviewer's judgment (section 4). These are not exceptions."))
+fn describe_manual_review(evidence: &Evidence) -> RichText {
+    let items = evidence.results_of_kind(TestKind::Review).map(|test| test.found.items.len()).sum();
+    let items = pluralize(items, "item needs", "items need");
+    plain_text(format!("{items} a reviewer's judgment (section 4). These are not exceptions."))
 }
 
-fn not_tested(evidence: &Evidence) -> RichText {
-    let empty = evidence.of_kind(TestKind::Exception).filter(|test| test.found.cases == 0).count();
+fn describe_untested(evidence: &Evidence) -> RichText {
+    let empty =
+        evidence.results_of_kind(TestKind::Exception).filter(|test| test.found.cases == 0).count();
     let empty = (empty > 0).then(|| {
-        let tests = count(empty, "control test", "control tests");
+        let tests = pluralize(empty, "control test", "control tests");
         format!("{tests} had no occurrences to test in the period.")
     });
-    let leavers = (!evidence.not_shown.is_empty())
+    let leavers = (!evidence.skipped_tests.is_empty())
         .then(|| "Access removal was not tested: no termination list was provided.".to_owned());
     let text = empty.into_iter().chain(leavers).collect::<Vec<_>>().join(" ");
-    if text.is_empty() { Vec::new() } else { plain(text) }
+    if text.is_empty() { Vec::new() } else { plain_text(text) }
 }
 
-fn out_of_scope(evidence: &Evidence) -> RichText {
-    let controls = &evidence.setup.framework.controls().not_shown;
+fn describe_out_of_scope(evidence: &Evidence) -> RichText {
+    let controls = &evidence.options.framework.controls().not_shown;
     let ids: Vec<&str> =
         controls.iter().take(CONTROLS_SHOWN_MAX).map(|control| control.id.as_str()).collect();
     let more = controls.len().saturating_sub(CONTROLS_SHOWN_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    plain(format!(
+    plain_text(format!(
         "Controls {}{more} need evidence from other systems (section 6).",
         ids.join(", ")
     ))
 }
 
 /// Lists the redacted records, whose content the signed checkpoints do not prove.
-fn unverified(evidence: &Evidence) -> RichText {
-    let records = evidence.not_proven().join("; ");
+fn describe_redacted_records(evidence: &Evidence) -> RichText {
+    let records = evidence.describe_redactions().join("; ");
     if records.is_empty() {
         return Vec::new();
     }
     let text = format!(
         ": {records}. Sensitive fields were removed from these records on export. Their existence is verified; their type and content rely on the preparer."
     );
-    vec![piece(TextStyle::Look, "Redacted records"), piece(TextStyle::Plain, text)]
+    vec![styled_span(TextStyle::Look, "Redacted records"), styled_span(TextStyle::Plain, text)]
 }
 
 /// Counts the records that lack their SQL text although the export asked for it.
-fn erased(evidence: &Evidence) -> RichText {
-    if !evidence.setup.with_text || evidence.counts.bare == 0 {
+fn describe_erased_sql(evidence: &Evidence) -> RichText {
+    if !evidence.options.with_text || evidence.counts.stripped == 0 {
         return Vec::new();
     }
-    let records = format!("Records without SQL text and values: {}", grouped(evidence.counts.bare));
+    let records =
+        format!("Records without SQL text and values: {}", grouped(evidence.counts.stripped));
     let advice = ". Compare this number with the erasure orders in the audit log (table `erasures`); this report does not verify it.";
-    vec![piece(TextStyle::Look, records), piece(TextStyle::Plain, advice)]
+    vec![styled_span(TextStyle::Look, records), styled_span(TextStyle::Plain, advice)]
 }

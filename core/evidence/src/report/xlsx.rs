@@ -6,7 +6,7 @@ use std::io;
 use flate2::Crc;
 use miniz_oxide::deflate::compress_to_vec;
 
-use super::formatting::visible;
+use super::formatting::escape_invisible;
 use crate::moment::{DAY_US, Moment};
 
 /// Maximum number of characters per cell. Spreadsheets allow 32,767.
@@ -35,7 +35,7 @@ pub(super) enum SheetCell {
 
 /// Cell styles, as indexes into `styles.xml`.
 impl SheetCell {
-    fn look(&self) -> u8 {
+    fn style_index(&self) -> u8 {
         match self {
             Self::Empty | Self::Number(_) | Self::Flag(_) => 0,
             Self::Text(_) => 1,
@@ -51,24 +51,24 @@ impl SheetCell {
 pub(super) struct Sheet {
     name: &'static str,
     widths: Vec<u8>,
-    has_head: bool,
-    rows: String,
-    count: u32,
+    has_header: bool,
+    rows_xml: String,
+    row_count: u32,
 }
 
 /// Truncates and escapes text for XML.
-fn esc(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push('…');
     }
     // Spreadsheets decode `_x0041_` as a character.
-    let text = visible(&short).replace("_x", "_x005F_x");
+    let text = escape_invisible(&short).replace("_x", "_x005F_x");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// Returns a column name: `A`, `B`, … `Z`, `AA`.
-fn column(at: usize) -> String {
+fn column_letters(at: usize) -> String {
     let letter = |at: usize| char::from(b'A' + u8::try_from(at % 26).unwrap_or(0));
     let before = (at >= 26).then(|| letter(at / 26 - 1));
     before.into_iter().chain([letter(at)]).collect()
@@ -76,72 +76,81 @@ fn column(at: usize) -> String {
 
 impl Sheet {
     pub(super) fn new(name: &'static str, widths: Vec<u8>) -> Self {
-        Self { name, widths, has_head: false, rows: String::new(), count: 0 }
+        Self { name, widths, has_header: false, rows_xml: String::new(), row_count: 0 }
     }
 
     /// Creates a sheet with a frozen header row.
-    pub(super) fn head(name: &'static str, columns: &[(&'static str, u8)]) -> Self {
+    pub(super) fn with_header(name: &'static str, columns: &[(&'static str, u8)]) -> Self {
         let mut sheet = Self::new(name, columns.iter().map(|(_, width)| *width).collect());
-        sheet.row(columns.iter().map(|(name, _)| SheetCell::Head(name)));
-        sheet.has_head = true;
+        sheet.add_row(columns.iter().map(|(name, _)| SheetCell::Head(name)));
+        sheet.has_header = true;
         sheet
     }
 
-    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = SheetCell>) {
-        self.count += 1;
-        let _ = write!(self.rows, "<row r=\"{}\">", self.count);
+    pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item = SheetCell>) {
+        self.row_count += 1;
+        let _ = write!(self.rows_xml, "<row r=\"{}\">", self.row_count);
         for (at, cell) in cells.into_iter().enumerate() {
-            let place = format!("r=\"{}{}\" s=\"{}\"", column(at), self.count, cell.look());
+            let place = format!(
+                "r=\"{}{}\" s=\"{}\"",
+                column_letters(at),
+                self.row_count,
+                cell.style_index()
+            );
             let _ = match &cell {
                 SheetCell::Empty => Ok(()),
-                SheetCell::Text(text) | SheetCell::Title(text) => self.text(&place, text),
-                SheetCell::Head(name) => self.text(&place, name),
-                SheetCell::Number(number) => write!(self.rows, "<c {place}><v>{number}</v></c>"),
+                SheetCell::Text(text) | SheetCell::Title(text) => {
+                    self.write_text_cell(&place, text)
+                }
+                SheetCell::Head(name) => self.write_text_cell(&place, name),
+                SheetCell::Number(number) => {
+                    write!(self.rows_xml, "<c {place}><v>{number}</v></c>")
+                }
                 SheetCell::Flag(is) => {
-                    write!(self.rows, "<c {place} t=\"b\"><v>{}</v></c>", u8::from(*is))
+                    write!(self.rows_xml, "<c {place} t=\"b\"><v>{}</v></c>", u8::from(*is))
                 }
                 SheetCell::Time(at) => {
                     // Integer arithmetic is reproducible. A billionth of a day is 86.4 µs.
                     let (days, billionths) = (at.micros() / DAY_US, at.micros() % DAY_US * 5 / 432);
                     let days = days + DAYS_BEFORE_1970;
-                    write!(self.rows, "<c {place}><v>{days}.{billionths:09}</v></c>")
+                    write!(self.rows_xml, "<c {place}><v>{days}.{billionths:09}</v></c>")
                 }
             };
         }
-        self.rows.push_str("</row>");
+        self.rows_xml.push_str("</row>");
     }
 
-    fn text(&mut self, place: &str, text: &str) -> std::fmt::Result {
-        let text = esc(text);
+    fn write_text_cell(&mut self, place: &str, text: &str) -> std::fmt::Result {
+        let text = escape_xml(text);
         write!(
-            self.rows,
+            self.rows_xml,
             "<c {place} t=\"inlineStr\"><is><t xml:space=\"preserve\">{text}</t></is></c>"
         )
     }
 
-    fn xml(&self) -> String {
+    fn to_xml(&self) -> String {
         let pane =
             "<pane ySplit=\"1\" topLeftCell=\"A2\" activePane=\"bottomLeft\" state=\"frozen\"/>";
-        let pane = if self.has_head { pane } else { "" };
+        let pane = if self.has_header { pane } else { "" };
         let width = |(at, width): (usize, &u8)| {
             format!("<col min=\"{at}\" max=\"{at}\" width=\"{width}\" customWidth=\"1\"/>")
         };
         let widths: String = (1..).zip(&self.widths).map(width).collect();
-        let last = column(self.widths.len().saturating_sub(1));
-        let filter = if self.has_head {
-            format!("<autoFilter ref=\"A1:{last}{}\"/>", self.count)
+        let last = column_letters(self.widths.len().saturating_sub(1));
+        let filter = if self.has_header {
+            format!("<autoFilter ref=\"A1:{last}{}\"/>", self.row_count)
         } else {
             String::new()
         };
         format!(
             "{XML}<worksheet xmlns=\"{MAIN}\"><sheetViews><sheetView workbookViewId=\"0\">{pane}</sheetView></sheetViews><cols>{widths}</cols><sheetData>{}</sheetData>{filter}</worksheet>",
-            self.rows
+            self.rows_xml
         )
     }
 }
 
 /// Returns the XLSX file.
-pub(super) fn file(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result<Vec<u8>> {
+pub(super) fn build_xlsx(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result<Vec<u8>> {
     let mut zip = Zip::default();
     let numbers = || (1..).zip(sheets);
     let all = |line: fn((usize, &Sheet)) -> String| numbers().map(line).collect::<String>();
@@ -150,22 +159,22 @@ pub(super) fn file(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result
             "<Override PartName=\"/xl/worksheets/sheet{at}.xml\" ContentType=\"{OF_SHEETS}.worksheet+xml\"/>"
         )
     });
-    zip.add("[Content_Types].xml", &format!(
+    zip.add_zip_entry("[Content_Types].xml", &format!(
         "{XML}<Types xmlns=\"{PACKAGE}/content-types\"><Default Extension=\"rels\" ContentType=\"application/vnd.openxmlformats-package.relationships+xml\"/><Default Extension=\"xml\" ContentType=\"application/xml\"/><Override PartName=\"/xl/workbook.xml\" ContentType=\"{OF_SHEETS}.sheet.main+xml\"/>{types}<Override PartName=\"/xl/styles.xml\" ContentType=\"{OF_SHEETS}.styles+xml\"/><Override PartName=\"/docProps/core.xml\" ContentType=\"application/vnd.openxmlformats-package.core-properties+xml\"/></Types>"
     ))?;
-    zip.add("_rels/.rels", &format!(
+    zip.add_zip_entry("_rels/.rels", &format!(
         "{XML}<Relationships xmlns=\"{PACKAGE}/relationships\"><Relationship Id=\"rId1\" Type=\"{RELATIONS}/officeDocument\" Target=\"xl/workbook.xml\"/><Relationship Id=\"rId2\" Type=\"{PACKAGE}/relationships/metadata/core-properties\" Target=\"docProps/core.xml\"/></Relationships>"
     ))?;
     let made = made_at.to_string();
     let made = made.get(..19).unwrap_or_default();
-    zip.add("docProps/core.xml", &format!(
+    zip.add_zip_entry("docProps/core.xml", &format!(
         "{XML}<cp:coreProperties xmlns:cp=\"{PACKAGE}/metadata/core-properties\" xmlns:dc=\"http://purl.org/dc/elements/1.1/\" xmlns:dcterms=\"http://purl.org/dc/terms/\" xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"><dc:title>{}</dc:title><dcterms:created xsi:type=\"dcterms:W3CDTF\">{made}Z</dcterms:created></cp:coreProperties>",
-        esc(title)
+        escape_xml(title)
     ))?;
     let names = all(|(at, sheet)| {
         format!("<sheet name=\"{}\" sheetId=\"{at}\" r:id=\"rId{at}\"/>", sheet.name)
     });
-    zip.add("xl/workbook.xml", &format!(
+    zip.add_zip_entry("xl/workbook.xml", &format!(
         "{XML}<workbook xmlns=\"{MAIN}\" xmlns:r=\"{RELATIONS}\"><sheets>{names}</sheets></workbook>"
     ))?;
     let links = all(|(at, _)| {
@@ -174,12 +183,12 @@ pub(super) fn file(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result
         )
     });
     let styles = sheets.len() + 1;
-    zip.add("xl/_rels/workbook.xml.rels", &format!(
+    zip.add_zip_entry("xl/_rels/workbook.xml.rels", &format!(
         "{XML}<Relationships xmlns=\"{PACKAGE}/relationships\">{links}<Relationship Id=\"rId{styles}\" Type=\"{RELATIONS}/styles\" Target=\"styles.xml\"/></Relationships>"
     ))?;
-    zip.add("xl/styles.xml", &styles_xml())?;
+    zip.add_zip_entry("xl/styles.xml", &styles_xml())?;
     for (at, sheet) in numbers() {
-        zip.add(&format!("xl/worksheets/sheet{at}.xml"), &sheet.xml())?;
+        zip.add_zip_entry(&format!("xl/worksheets/sheet{at}.xml"), &sheet.to_xml())?;
     }
     zip.finish()
 }
@@ -213,7 +222,7 @@ fn styles_xml() -> String {
 #[derive(Debug, Default)]
 struct Zip {
     out: Vec<u8>,
-    list: Vec<u8>,
+    central_directory: Vec<u8>,
     count: u16,
 }
 
@@ -223,19 +232,19 @@ const DEFLATE: u16 = 8;
 const VERSION: u16 = 20;
 const UTF8: u16 = 1 << 11;
 
-fn length(of: &[u8]) -> io::Result<u32> {
+fn len_as_u32(of: &[u8]) -> io::Result<u32> {
     u32::try_from(of.len()).map_err(|_| io::Error::other("a workbook has no room for so much"))
 }
 
 impl Zip {
-    fn add(&mut self, name: &str, text: &str) -> io::Result<()> {
+    fn add_zip_entry(&mut self, name: &str, text: &str) -> io::Result<()> {
         let (mut crc, packed) = (Crc::new(), compress_to_vec(text.as_bytes(), COMPRESSION));
         crc.update(text.as_bytes());
-        let at = length(&self.out)?;
+        let at = len_as_u32(&self.out)?;
         // These fields appear in both the local header and the central directory.
         let mut common = Vec::new();
         [VERSION, UTF8, DEFLATE].iter().for_each(|part| common.extend(part.to_le_bytes()));
-        let sizes = [NO_DATE, crc.sum(), length(&packed)?, length(text.as_bytes())?];
+        let sizes = [NO_DATE, crc.sum(), len_as_u32(&packed)?, len_as_u32(text.as_bytes())?];
         sizes.iter().for_each(|part| common.extend(part.to_le_bytes()));
         common.extend(u16::try_from(name.len()).map_err(io::Error::other)?.to_le_bytes());
         common.extend([0; 2]);
@@ -243,19 +252,23 @@ impl Zip {
         self.out.extend(&common);
         self.out.extend(name.as_bytes());
         self.out.extend(packed);
-        self.list.extend(b"PK\x01\x02");
-        self.list.extend(VERSION.to_le_bytes());
-        self.list.extend(common);
-        self.list.extend([0; 10]);
-        self.list.extend(at.to_le_bytes());
-        self.list.extend(name.as_bytes());
+        self.central_directory.extend(b"PK\x01\x02");
+        self.central_directory.extend(VERSION.to_le_bytes());
+        self.central_directory.extend(common);
+        self.central_directory.extend([0; 10]);
+        self.central_directory.extend(at.to_le_bytes());
+        self.central_directory.extend(name.as_bytes());
         self.count += 1;
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<Vec<u8>> {
-        let (at, size, count) = (length(&self.out)?, length(&self.list)?, self.count.to_le_bytes());
-        self.out.extend(&self.list);
+        let (at, size, count) = (
+            len_as_u32(&self.out)?,
+            len_as_u32(&self.central_directory)?,
+            self.count.to_le_bytes(),
+        );
+        self.out.extend(&self.central_directory);
         self.out.extend(b"PK\x05\x06\0\0\0\0");
         self.out.extend([count, count].concat());
         self.out.extend([size, at].iter().flat_map(|part| part.to_le_bytes()));
@@ -269,15 +282,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_have_their_names_and_texts_stay_texts() {
-        assert_eq!([0, 25, 26, 51, 52].map(column), ["A", "Z", "AA", "AZ", "BA"]);
-        assert_eq!(esc("=A<\u{0}_x0041_"), "=A&lt;\\u{0}_x005F_x0041_");
+    fn column_letters_and_dates_are_encoded_and_formulas_stay_plain_text() {
+        assert_eq!([0, 25, 26, 51, 52].map(column_letters), ["A", "Z", "AA", "AZ", "BA"]);
+        assert_eq!(escape_xml("=A<\u{0}_x0041_"), "=A&lt;\\u{0}_x005F_x0041_");
         let mut sheet = Sheet::new("a", vec![9]);
         let noon: Moment = "2026-07-01T12:00".parse().expect("a time");
-        sheet.row([SheetCell::Time(noon), SheetCell::Text("=1+1".to_owned())]);
-        assert!(sheet.rows.contains("<v>46204.500000000</v>"), "{}", sheet.rows);
-        sheet.row([SheetCell::Time(noon.plus(DAY_US / 2 - 1))]);
-        assert!(sheet.rows.contains("<v>46204.999999999</v>"), "the end of a day: {}", sheet.rows);
-        assert!(sheet.rows.contains("t=\"inlineStr\"><is><t xml:space=\"preserve\">=1+1</t>"));
+        sheet.add_row([SheetCell::Time(noon), SheetCell::Text("=1+1".to_owned())]);
+        assert!(sheet.rows_xml.contains("<v>46204.500000000</v>"), "{}", sheet.rows_xml);
+        sheet.add_row([SheetCell::Time(noon.plus_micros(DAY_US / 2 - 1))]);
+        assert!(
+            sheet.rows_xml.contains("<v>46204.999999999</v>"),
+            "the end of a day: {}",
+            sheet.rows_xml
+        );
+        assert!(sheet.rows_xml.contains("t=\"inlineStr\"><is><t xml:space=\"preserve\">=1+1</t>"));
     }
 }

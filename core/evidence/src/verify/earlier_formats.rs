@@ -25,7 +25,7 @@ const SQL_DIGESTS: [&str; 5] = [
 ];
 
 /// Returns the format that added a file.
-fn first_format(file: &str) -> u32 {
+fn format_adding_file(file: &str) -> u32 {
     match file {
         "documents/tests.json" => 2,
         "queries/break-glass.sql" | "queries/observe-mode.sql" => 3,
@@ -65,7 +65,7 @@ pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
 }
 
 /// Checks the files whose content changed in later formats, and leaves in `names` those that can still be re-created byte for byte.
-pub(super) fn verify(
+pub(super) fn verify_legacy_files(
     files: &dyn PackFiles,
     Manifest { format, files: listed, .. }: &Manifest,
     evidence: &Evidence,
@@ -77,7 +77,10 @@ pub(super) fn verify(
     let sql: String = sql.iter().map(|(name, hash)| format!("{hash}  {name}\0")).collect();
     let digest = hex::encode(Sha256::digest(sql));
     if !(1..).zip(SQL_DIGESTS).any(|known| known == (*format, digest.as_str())) {
-        verdict.add(MANIFEST, format!("the listed SQL files are not those of format {format}"));
+        verdict.add_failure(
+            MANIFEST,
+            format!("the listed SQL files are not those of format {format}"),
+        );
     }
     if let Ok(file) = files.open(RESULTS) {
         let mut text = Vec::new();
@@ -85,14 +88,14 @@ pub(super) fn verify(
         if !serde_json::from_slice(&text)
             .is_ok_and(|stored| results_match(&stored, evidence, *format))
         {
-            verdict.add(RESULTS, "the test results do not match the records");
+            verdict.add_failure(RESULTS, "the test results do not match the records");
         }
     }
     let is_population = |name: &String| name.starts_with("populations/");
-    let is_newer = |name: &String| first_format(name) > *format;
+    let is_newer = |name: &String| format_adding_file(name) > *format;
     for name in names.iter().filter(|name| !is_population(name) && !is_newer(name)) {
         if !listed.iter().any(|file| file.name == *name) {
-            verdict.add(name, "file is missing");
+            verdict.add_failure(name, "file is missing");
         } else if !is_sql(name) {
             verdict.unverified_files.push(name.clone());
         }
@@ -110,7 +113,8 @@ fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bo
     // A pack that has items for the added test cannot be in an earlier format.
     let expected = || {
         evidence.results.iter().filter(|test| {
-            format >= first_format(&format!("queries/{}.sql", test.id)) || test.found.cases > 0
+            format >= format_adding_file(&format!("queries/{}.sql", test.id))
+                || test.found.cases > 0
         })
     };
     stored.tests.len() == expected().count()

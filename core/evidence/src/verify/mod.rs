@@ -25,7 +25,7 @@ use crate::pack::{
     FORMAT, MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash,
 };
 use crate::record_line::{HashedLine, RecordLine};
-use crate::report::visible;
+use crate::report::escape_invisible;
 
 /// Maximum line length in bytes, enough for any Base64-encoded record.
 const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -49,13 +49,13 @@ pub struct VerificationFailure {
     /// The affected file.
     pub file: String,
     /// The cause.
-    pub what: String,
+    pub reason: String,
 }
 
 impl fmt::Display for VerificationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Both fields may contain untrusted text from the pack.
-        write!(f, "{}: {}", visible(&self.file), visible(&self.what))
+        write!(f, "{}: {}", escape_invisible(&self.file), escape_invisible(&self.reason))
     }
 }
 
@@ -82,8 +82,8 @@ pub struct VerificationReport {
 }
 
 impl VerificationReport {
-    fn add(&mut self, file: &str, what: impl std::fmt::Display) {
-        self.findings.push(VerificationFailure { file: file.to_owned(), what: what.to_string() });
+    fn add_failure(&mut self, file: &str, what: impl std::fmt::Display) {
+        self.findings.push(VerificationFailure { file: file.to_owned(), reason: what.to_string() });
     }
 }
 
@@ -96,81 +96,96 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     if files.open(MANIFEST_HASH).and_then(|f| f.take(1_024).read_to_string(&mut its_hash)).is_err()
         || its_hash != manifest_hash(&text)
     {
-        verdict.add(MANIFEST, format!("file was changed: it does not match {MANIFEST_HASH}"));
+        verdict
+            .add_failure(MANIFEST, format!("file was changed: it does not match {MANIFEST_HASH}"));
     }
     let manifest = match Manifest::parse(&text) {
         Ok(manifest) => manifest,
         Err(error) => {
-            verdict.add(MANIFEST, error);
+            verdict.add_failure(MANIFEST, error);
             return Ok(verdict);
         }
     };
-    if let Some(fault) = manifest.setup.fault() {
-        verdict.add(MANIFEST, fault);
+    if let Some(fault) = manifest.setup.first_invalid_option() {
+        verdict.add_failure(MANIFEST, fault);
     }
     let listed: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
-    if manifest.render() != text || !manifest.knows_tables() || listed.len() < manifest.files.len()
+    if manifest.render() != text
+        || !manifest.has_expected_tables()
+        || listed.len() < manifest.files.len()
     {
-        verdict.add(MANIFEST, "file is not in canonical form");
+        verdict.add_failure(MANIFEST, "file is not in canonical form");
     }
-    hashes(files, &manifest.files, &mut verdict)?;
-    let seals = match manifest.seals() {
+    check_file_hashes(files, &manifest.files, &mut verdict)?;
+    let seals = match manifest.decode_checkpoints() {
         Ok(seals) => seals,
         Err(error) => {
-            verdict.add(MANIFEST, error);
+            verdict.add_failure(MANIFEST, error);
             return Ok(verdict);
         }
     };
-    let Some(evidence) = fold(files, &manifest, &seals, trusted, &mut verdict) else {
+    let Some(evidence) = fold_and_verify_records(files, &manifest, &seals, trusted, &mut verdict)
+    else {
         return Ok(verdict);
     };
-    let mut names = evidence.names();
+    let mut names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
         if name != RECORDS && !names.contains(name) {
-            verdict.add(name, "file is listed in the manifest but does not belong to the pack");
+            verdict.add_failure(
+                name,
+                "file is listed in the manifest but does not belong to the pack",
+            );
         }
     }
     if manifest.format < FORMAT {
-        earlier_formats::verify(files, &manifest, &evidence, &mut names, &mut verdict)?;
+        earlier_formats::verify_legacy_files(
+            files,
+            &manifest,
+            &evidence,
+            &mut names,
+            &mut verdict,
+        )?;
     }
-    compare_all(files, &evidence, &names, &manifest.files, &mut verdict)?;
-    links(files, &manifest, &mut verdict)?;
+    compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
+    check_oscal_links(files, &manifest, &mut verdict)?;
     let (theirs, ours) = (&manifest.setup.made_by, trusted.version);
     if theirs != ours && !verdict.findings.is_empty() {
         let why = "Reports differ between versions; verify with the version that exported the pack";
-        verdict
-            .add(MANIFEST, format!("the pack was exported by {theirs}, but this is {ours}. {why}"));
+        verdict.add_failure(
+            MANIFEST,
+            format!("the pack was exported by {theirs}, but this is {ours}. {why}"),
+        );
     }
     verdict.evidence = Some(evidence);
     Ok(verdict)
 }
 
 /// Re-creates the named files in parallel and compares them with the stored ones.
-fn compare_all(
+fn compare_generated_files(
     files: &dyn PackFiles,
     evidence: &Evidence,
     names: &[String],
     listed: &[ManifestEntry],
     verdict: &mut VerificationReport,
 ) -> io::Result<()> {
-    let compare = |name: &String| compare(files, evidence, name, listed);
+    let compare = |name: &String| diff_generated_file(files, evidence, name, listed);
     let compared: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> =
             names.iter().map(|name| (name, scope.spawn(move || compare(name)))).collect();
-        threads.into_iter().map(|(name, thread)| (name, joined(thread))).collect()
+        threads.into_iter().map(|(name, thread)| (name, join_thread(thread))).collect()
     });
     for (name, found) in compared {
         match found? {
-            Some(found) => found.into_iter().for_each(|what| verdict.add(name, what)),
+            Some(found) => found.into_iter().for_each(|what| verdict.add_failure(name, what)),
             None if verdict.findings.iter().any(|finding| finding.file == *name) => {}
-            None => verdict.add(name, "file is missing"),
+            None => verdict.add_failure(name, "file is missing"),
         }
     }
     Ok(())
 }
 
 /// Checks the files against the manifest's names, sizes and hashes.
-fn hashes(
+fn check_file_hashes(
     files: &dyn PackFiles,
     listed: &[ManifestEntry],
     verdict: &mut VerificationReport,
@@ -178,7 +193,7 @@ fn hashes(
     let there: BTreeSet<String> = files.names()?.into_iter().collect();
     for entry in listed {
         if !there.contains(&entry.name) {
-            verdict.add(&entry.name, "file is missing");
+            verdict.add_failure(&entry.name, "file is missing");
             continue;
         }
         let (mut file, mut sha256) = (files.open(&entry.name)?, Sha256::new());
@@ -192,8 +207,10 @@ fn hashes(
             bytes += count as u64;
         }
         if hex::encode(sha256.finalize()) != entry.sha256 || bytes != entry.bytes {
-            verdict
-                .add(&entry.name, "file was changed: its size or hash does not match the manifest");
+            verdict.add_failure(
+                &entry.name,
+                "file was changed: its size or hash does not match the manifest",
+            );
         }
     }
     let own = [MANIFEST, MANIFEST_HASH];
@@ -201,13 +218,16 @@ fn hashes(
         own.contains(&name.as_str()) || listed.iter().any(|entry| entry.name == **name)
     };
     for name in there.iter().filter(|name| !is_listed(name)) {
-        verdict.add(name, "file does not belong to the pack");
+        verdict.add_failure(name, "file does not belong to the pack");
     }
     Ok(())
 }
 
 /// Opens a file for reading by line, decompressing it if needed.
-pub(crate) fn lines<'f>(files: &'f dyn PackFiles, name: &str) -> io::Result<LineReader<'f>> {
+pub(crate) fn open_line_reader<'f>(
+    files: &'f dyn PackFiles,
+    name: &str,
+) -> io::Result<LineReader<'f>> {
     let packed = name.ends_with(".gz");
     let file = files.open(name)?;
     let file: Box<dyn Read + 'f> =
@@ -234,11 +254,13 @@ impl Iterator for LineReader<'_> {
 }
 
 /// Calls `take` with each line of the records file.
-pub(crate) fn records(
+pub(crate) fn for_each_record(
     files: &dyn PackFiles,
     mut take: impl FnMut(RecordLine) -> Result<(), String>,
 ) -> Result<(), String> {
-    for (number, line) in (1_u64..).zip(lines(files, RECORDS).map_err(|e| e.to_string())?) {
+    for (number, line) in
+        (1_u64..).zip(open_line_reader(files, RECORDS).map_err(|e| e.to_string())?)
+    {
         let wrong = |error: &dyn fmt::Display| format!("line {number}: {error}");
         let line = line.map_err(|error| wrong(&error))?;
         let text = std::str::from_utf8(&line).map_err(|error| wrong(&error))?;
@@ -249,12 +271,12 @@ pub(crate) fn records(
 }
 
 /// Feeds the records to `fold`, decompressing and hashing them on a second thread.
-fn read_into(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
+fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
     let (send, parts) = mpsc::sync_channel(2);
     let read = move || {
         let (mut part, mut bytes) = (Vec::new(), 0);
-        let read = records(files, |line| {
-            bytes += size_of::<HashedLine>() + line.record().len();
+        let read = for_each_record(files, |line| {
+            bytes += size_of::<HashedLine>() + line.record_bytes().len();
             part.push(HashedLine::from(line));
             if bytes < PART_BYTES {
                 return Ok(());
@@ -271,12 +293,12 @@ fn read_into(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), Str
         for (number, line) in (1_u64..).zip(parts.into_iter().flatten()) {
             fold.push(line).map_err(|error| format!("line {number}: {error}"))?;
         }
-        joined(reading)
+        join_thread(reading)
     })
 }
 
 /// Folds the records and checks them against the keys and anchors. Returns `None` if they are unreadable.
-fn fold(
+fn fold_and_verify_records(
     files: &dyn PackFiles,
     manifest: &Manifest,
     seals: &CheckpointRange,
@@ -285,29 +307,32 @@ fn fold(
 ) -> Option<Evidence> {
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
     let mut fold = RecordFold::new(&manifest.setup, seals, anchored);
-    if let Err(error) = read_into(files, &mut fold) {
-        verdict.add(RECORDS, error);
+    if let Err(error) = feed_records_to_fold(files, &mut fold) {
+        verdict.add_failure(RECORDS, error);
         return None;
     }
     let mut folded = fold.finish();
     earlier_formats::remove_newer_columns(&mut folded.tables, manifest.format);
     let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), folded);
-    evidence.doubts.iter().for_each(|doubt| verdict.add(RECORDS, doubt));
+    evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS, doubt));
     if !trusted.keys.is_empty() {
-        seals.signatures(trusted.keys).iter().for_each(|doubt| verdict.add(MANIFEST, doubt));
+        seals
+            .check_signatures(trusted.keys)
+            .iter()
+            .for_each(|doubt| verdict.add_failure(MANIFEST, doubt));
     }
     for anchor in trusted.anchors {
-        if let Some(what) = outgrown(&evidence, anchor) {
-            verdict.add(RECORDS, what);
+        if let Some(what) = anchor_mismatch(&evidence, anchor) {
+            verdict.add_failure(RECORDS, what);
         }
     }
     Some(evidence)
 }
 
 /// Returns an error message if the records do not extend the anchored log.
-fn outgrown(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
+fn anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
     let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
-    let last = &evidence.seals.last.content;
+    let last = &evidence.checkpoints.last.content;
     let said = format!("your anchor (checkpoint {checkpoint}, {records} records)");
     if *lake != last.lake {
         return Some(format!("{said} is for lake `{lake}`, but the pack is from `{}`", last.lake));
@@ -330,7 +355,7 @@ fn outgrown(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
 }
 
 /// Returns the differences between a stored file and its re-creation, or `None` if the file is missing.
-fn compare(
+fn diff_generated_file(
     files: &dyn PackFiles,
     evidence: &Evidence,
     name: &str,
@@ -339,41 +364,41 @@ fn compare(
     let Ok(stored) = files.open(name) else { return Ok(None) };
     if name.ends_with(".pdf") || name.ends_with(".xlsx") {
         let (mut expected, mut bytes) = (Vec::new(), Vec::new());
-        evidence.write(name, listed, &mut expected)?;
+        evidence.write_file(name, listed, &mut expected)?;
         stored.take(WHOLE_BYTES_MAX).read_to_end(&mut bytes)?;
         let other = (bytes != expected).then(|| "report does not match the records".to_owned());
         return Ok(Some(other.into_iter().collect()));
     }
-    let mut compared = FileComparer::new(lines(files, name)?);
-    evidence.write(name, listed, &mut compared)?;
+    let mut compared = FileComparer::new(open_line_reader(files, name)?);
+    evidence.write_file(name, listed, &mut compared)?;
     Ok(Some(compared.finish()))
 }
 
-fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Checks the references in the OSCAL documents.
-fn links(
+fn check_oscal_links(
     files: &dyn PackFiles,
     manifest: &Manifest,
     verdict: &mut VerificationReport,
 ) -> io::Result<()> {
     let mut documents = Vec::new();
-    for name in oscal::names(manifest.setup.framework) {
+    for name in oscal::file_names(manifest.setup.framework) {
         let Ok(file) = files.open(name) else { continue };
         let mut text = Vec::new();
         file.take(WHOLE_BYTES_MAX).read_to_end(&mut text)?;
         match serde_json::from_slice::<serde_json::Value>(&text) {
             Ok(document) => documents.push((name, document)),
-            Err(error) => verdict.add(name, format!("invalid JSON: {error}")),
+            Err(error) => verdict.add_failure(name, format!("invalid JSON: {error}")),
         }
     }
     let listed = manifest.files.iter().map(|file| (file.name.as_str(), file.sha256.as_str()));
     let all = documents.iter().map(|(_, document)| document);
     let mut links = oscal::links::LinkChecker::new(manifest.setup.framework, listed, all);
     for (name, document) in &documents {
-        links.check(document).into_iter().for_each(|what| verdict.add(name, what));
+        links.check_document(document).into_iter().for_each(|what| verdict.add_failure(name, what));
     }
     Ok(())
 }

@@ -5,22 +5,22 @@ use serde_json::{Value, json};
 use writ_evidence::Framework;
 use writ_evidence::checks::TestKind;
 
-use crate::lake::{Lake, later};
-use crate::pack::{Pack, setup};
+use crate::lake::{Lake, hours_after};
+use crate::pack::{Pack, export_options};
 
 const RESULTS: &str = "oscal/assessment-results.json";
 
 /// Returns the verifier's findings for `file`.
-fn found(pack: &Pack, file: &str) -> Vec<String> {
+fn findings_for_file(pack: &Pack, file: &str) -> Vec<String> {
     let verdict = pack.verify();
     let its = verdict.findings.into_iter().filter(|finding| finding.file == file);
-    its.map(|finding| finding.what).collect()
+    its.map(|finding| finding.reason).collect()
 }
 
 #[test]
-fn what_validators_of_oscal_overlook_is_refused() {
-    let (whole, _) = Pack::quarter(false);
-    assert_eq!(found(&whole, RESULTS), [""; 0], "the control");
+fn oscal_dangling_links_wrong_hashes_and_unknown_controls_are_rejected() {
+    let (whole, _) = Pack::sample_quarter(false);
+    assert_eq!(findings_for_file(&whole, RESULTS), [""; 0], "the control");
     let result = "/assessment-results/results/0";
     let link = "/assessment-results/back-matter/resources/0/rlinks/0";
     for (path, value, word) in [
@@ -46,7 +46,7 @@ fn what_validators_of_oscal_overlook_is_refused() {
         ("/assessment-results/import-ap/href", json!("plan.json"), "link `plan.json`"),
     ] {
         let mut pack = whole.clone();
-        let mut document: Value = serde_json::from_str(&pack.text(RESULTS)).expect("JSON");
+        let mut document: Value = serde_json::from_str(&pack.read_text(RESULTS)).expect("JSON");
         let before = match path {
             _ if path.starts_with('/') => String::new(),
             "href" | "hashes/0/value" | "hashes/0/algorithm" => format!("{link}/"),
@@ -56,17 +56,17 @@ fn what_validators_of_oscal_overlook_is_refused() {
             document.pointer_mut(&format!("{result}/findings")).expect("there").take();
         }
         *document.pointer_mut(&format!("{before}{path}")).expect(path) = value;
-        pack.put(RESULTS, &serde_json::to_string_pretty(&document).expect("a text"));
-        pack.list_anew();
-        let found = found(&pack, RESULTS);
+        pack.set_file(RESULTS, &serde_json::to_string_pretty(&document).expect("a text"));
+        pack.rehash_manifest();
+        let found = findings_for_file(&pack, RESULTS);
         assert!(found.iter().any(|what| what.contains(word)), "{path}: {found:#?}");
     }
 }
 
 #[test]
-fn a_finding_needs_a_case_and_says_no_more_than_its_tests() {
-    let (pack, evidence) = Pack::quarter(false);
-    let document: Value = serde_json::from_str(&pack.text(RESULTS)).expect("JSON");
+fn oscal_findings_reflect_failed_tests_and_exclude_review_lists() {
+    let (pack, evidence) = Pack::sample_quarter(false);
+    let document: Value = serde_json::from_str(&pack.read_text(RESULTS)).expect("JSON");
     let result = &document["assessment-results"]["results"][0];
     assert_eq!(result["observations"].as_array().map(Vec::len), Some(evidence.results.len()));
     let state = |objective: &str| {
@@ -83,32 +83,32 @@ fn a_finding_needs_a_case_and_says_no_more_than_its_tests() {
     assert!(result["remarks"].as_str().expect("remarks").contains("Out of scope: CC6.4"));
 }
 
-fn fedramp(
+fn export_fedramp(
     lake: &Lake,
     seals: (&writ_audit::SignedCheckpoint, &writ_audit::SignedCheckpoint),
     day: Option<i64>,
 ) -> (Pack, writ_evidence::Evidence) {
-    let mut setup = setup(false);
+    let mut setup = export_options(false);
     setup.framework = Framework::Fedramp;
     setup.published_at = Some("https://trust.example/q2/".to_owned());
     if let Some(day) = day {
-        setup.settings.period_start = later("2026-04-01", 24 * day);
-        setup.settings.period_end = later("2026-04-01", 24 * (day + 1));
+        setup.settings.period_start = hours_after("2026-04-01", 24 * day);
+        setup.settings.period_end = hours_after("2026-04-01", 24 * (day + 1));
         setup.settings.outcome_before = setup.settings.period_end;
     }
     Pack::export(lake, seals, &setup, [].into())
 }
 
 #[test]
-fn the_values_of_a_day_are_those_of_a_pack_of_that_day() {
-    let (lake, first, last) = Lake::quarter();
-    let (pack, whole) = fedramp(&lake, (&first, &last), None);
+fn daily_results_match_a_pack_exported_for_that_day() {
+    let (lake, first, last) = Lake::sample_quarter();
+    let (pack, whole) = export_fedramp(&lake, (&first, &last), None);
     assert_eq!(pack.verify().findings, []);
     assert_eq!(whole.days.len(), 91 * whole.results.len());
     let mut some = 0;
     for day in [0, 1, 2, 70, 71, 72, 89] {
-        let (_, alone) = fedramp(&lake, (&first, &last), Some(day));
-        let at = later("2026-04-01", 24 * day);
+        let (_, alone) = export_fedramp(&lake, (&first, &last), Some(day));
+        let at = hours_after("2026-04-01", 24 * day);
         for value in whole.days.iter().filter(|value| value.day == at) {
             let outcome = alone.result(value.test).expect(value.test);
             let place = format!("{} on {}", value.test, at.short());
@@ -123,11 +123,12 @@ fn the_values_of_a_day_are_those_of_a_pack_of_that_day() {
 }
 
 #[test]
-fn indicators_leave_to_the_assessor_what_is_the_assessors() {
-    let (lake, first, last) = Lake::quarter();
-    let (pack, _) = fedramp(&lake, (&first, &last), None);
+fn fedramp_indicators_link_evidence_and_leave_assessor_fields_empty() {
+    let (lake, first, last) = Lake::sample_quarter();
+    let (pack, _) = export_fedramp(&lake, (&first, &last), None);
     let record: Value =
-        serde_json::from_str(&pack.text("fedramp/key-security-indicators.json")).expect("JSON");
+        serde_json::from_str(&pack.read_text("fedramp/key-security-indicators.json"))
+            .expect("JSON");
     let indicators = record["keySecurityIndicators"].as_array().expect("a list");
     assert_eq!(indicators.len(), 12);
     for indicator in indicators {

@@ -5,13 +5,13 @@ use std::io::Read;
 
 use flate2::read::GzDecoder;
 
-use crate::attacks::{found, script};
+use crate::attacks::{assert_detected, run_script};
 use crate::pack::Pack;
 use crate::words::with_file;
 
 const TAR_BLOCK_BYTES: usize = 512;
 
-fn fixture() -> Pack {
+fn format_1_pack() -> Pack {
     unpack(include_bytes!("format-1.tar.gz"))
 }
 
@@ -31,10 +31,10 @@ fn unpack(archive: &[u8]) -> Pack {
 
 #[test]
 fn a_format_1_pack_verifies() {
-    let pack = fixture();
-    assert!(pack.text("manifest.json").contains("\"format\": 1,"));
+    let pack = format_1_pack();
+    assert!(pack.read_text("manifest.json").contains("\"format\": 1,"));
     assert_eq!(pack.verify().findings, []);
-    let (code, text) = script(&pack, &[]);
+    let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
 }
 
@@ -47,33 +47,33 @@ fn a_tampered_format_1_pack_fails() {
         ("results.json", "\"apr-2\"", "", true),
         ("results.json", "\"cases\": 33", "\"cases\": 34", true),
     ] {
-        let mut pack = fixture();
-        assert!(pack.text(file).contains(old), "{old}");
-        pack.put(file, &pack.text(file).replace(old, new));
+        let mut pack = format_1_pack();
+        assert!(pack.read_text(file).contains(old), "{old}");
+        pack.set_file(file, &pack.read_text(file).replace(old, new));
         if is_rehashed {
-            pack.list_anew();
+            pack.rehash_manifest();
         }
-        found(old, &pack, file, "");
+        assert_detected(old, &pack, file, "");
     }
 }
 
 #[test]
-fn only_the_script_re_creates_format_1_documents_and_writ_says_so() {
-    let report = fixture().text("report.html").replace("1 exception<", "no exception<");
-    let forged = with_file(&fixture(), "report.html", report.into());
+fn a_forged_format_1_report_fails_the_script_and_writ_lists_it_as_unverified() {
+    let report = format_1_pack().read_text("report.html").replace("1 exception<", "no exception<");
+    let forged = with_file(&format_1_pack(), "report.html", report.into());
     assert!(forged.verify().unverified_files.contains(&"report.html".to_owned()));
-    let (code, text) = script(&forged, &[]);
+    let (code, text) = run_script(&forged, &[]);
     assert!(code == 1 && text.starts_with("report.html"), "{text}");
-    assert_eq!(Pack::quarter(false).0.verify().unverified_files, [""; 0]);
+    assert_eq!(Pack::sample_quarter(false).0.verify().unverified_files, [""; 0]);
 }
 
 #[test]
 fn a_current_pack_cannot_pass_as_format_1() {
-    let mut pack = Pack::quarter(false).0;
-    let manifest = pack.text("manifest.json").replace("\"format\": 6", "\"format\": 1");
-    pack.put("manifest.json", &manifest);
-    pack.list_anew();
-    found("a downgrade", &pack, "manifest.json", "not those of format 1");
+    let mut pack = Pack::sample_quarter(false).0;
+    let manifest = pack.read_text("manifest.json").replace("\"format\": 6", "\"format\": 1");
+    pack.set_file("manifest.json", &manifest);
+    pack.rehash_manifest();
+    assert_detected("a downgrade", &pack, "manifest.json", "not those of format 1");
 }
 
 #[test]
@@ -83,6 +83,6 @@ fn a_format_3_pack_verifies_with_the_results_of_its_format() {
     assert_eq!(report.findings, []);
     let evidence = report.evidence.expect("the evidence");
     assert!(evidence.result("four-eyes").expect("the test").found.items.contains("by-rule"));
-    let (code, text) = script(&pack, &[]);
+    let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
 }

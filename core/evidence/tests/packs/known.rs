@@ -17,33 +17,33 @@ fn fixture() -> Value {
     serde_json::from_str(include_str!("fixture.json")).expect("the fixture")
 }
 
-fn rows<T: DeserializeOwned>(table: &str) -> Vec<T> {
+fn fixture_rows<T: DeserializeOwned>(table: &str) -> Vec<T> {
     serde_json::from_value(fixture()["tables"][table].clone()).expect(table)
 }
 
-fn tables() -> PopulationTables {
+fn fixture_tables() -> PopulationTables {
     PopulationTables {
-        settings: rows("settings").remove(0),
-        statements: rows("statements"),
-        access: rows("access"),
-        sessions: rows("sessions"),
-        connections_refused: rows("connections_refused"),
-        approvals: rows("approvals"),
-        approval_uses: rows("approval_uses"),
-        accounts: rows("accounts"),
-        account_changes: rows("account_changes"),
-        rule_changes: rows("rule_changes"),
-        refused_commands: rows("refused_commands"),
-        streams: rows("streams"),
-        server_sessions: rows("server_sessions"),
-        server_roles: rows("server_roles"),
-        record_reads: rows("record_reads"),
+        settings: fixture_rows("settings").remove(0),
+        statements: fixture_rows("statements"),
+        access: fixture_rows("access"),
+        sessions: fixture_rows("sessions"),
+        connections_refused: fixture_rows("connections_refused"),
+        approvals: fixture_rows("approvals"),
+        approval_uses: fixture_rows("approval_uses"),
+        accounts: fixture_rows("accounts"),
+        account_changes: fixture_rows("account_changes"),
+        rule_changes: fixture_rows("rule_changes"),
+        refused_commands: fixture_rows("refused_commands"),
+        streams: fixture_rows("streams"),
+        server_sessions: fixture_rows("server_sessions"),
+        server_roles: fixture_rows("server_roles"),
+        record_reads: fixture_rows("record_reads"),
     }
 }
 
 #[test]
-fn every_test_finds_what_was_planted() {
-    let (tables, answers) = (tables(), &fixture()["answers"]);
+fn every_check_finds_exactly_the_fixtures_expected_items() {
+    let (tables, answers) = (fixture_tables(), &fixture()["answers"]);
     assert_eq!(answers.as_object().map(serde_json::Map::len), Some(CHECKS.len()));
     for check in CHECKS {
         let expected: BTreeSet<String> =
@@ -55,11 +55,11 @@ fn every_test_finds_what_was_planted() {
 }
 
 #[test]
-fn databases_are_told_of_the_columns_that_there_are() {
-    let tables = tables();
+fn declared_table_columns_match_the_serialized_rows_in_order() {
+    let tables = fixture_tables();
     for shape in SHAPES {
         let mut text = Vec::new();
-        tables.write(shape.name, &mut text).expect(shape.name);
+        tables.write_table(shape.name, &mut text).expect(shape.name);
         let text = String::from_utf8(text).expect("a text");
         let first = text.lines().next().expect("a row");
         let row: BTreeMap<String, Value> = serde_json::from_str(first).expect("a row");
@@ -76,8 +76,8 @@ fn databases_are_told_of_the_columns_that_there_are() {
 }
 
 #[test]
-fn the_script_knows_the_sql_of_a_pack() {
-    let (pack, _) = Pack::quarter(false);
+fn the_scripts_pinned_sql_hash_matches_the_packs_sql_files() {
+    let (pack, _) = Pack::sample_quarter(false);
     let is_sql =
         |name: &str| ["documents/", "queries/", "tables/"].iter().any(|its| name.starts_with(its));
     let mut listed = Sha256::new();
@@ -92,11 +92,11 @@ fn the_script_knows_the_sql_of_a_pack() {
 }
 
 #[test]
-fn the_script_is_one_short_file_that_the_report_names() {
+fn the_script_is_short_runs_standalone_and_its_hash_is_in_the_report() {
     assert!(SCRIPT.lines().count() <= 400, "somebody is to read it");
     assert_eq!(SCRIPT.lines().find(|line| line.len() > 150), None);
-    let (pack, _) = Pack::quarter(false);
-    assert!(pack.text("report.html").contains(&hex::encode(Sha256::digest(SCRIPT))));
+    let (pack, _) = Pack::sample_quarter(false);
+    assert!(pack.read_text("report.html").contains(&hex::encode(Sha256::digest(SCRIPT))));
     let alone = tempfile::tempdir().expect("a directory");
     std::fs::write(alone.path().join("verify-evidence.py"), SCRIPT).expect("written");
     pack.write_to(&alone.path().join("pack"));

@@ -104,7 +104,7 @@ pub(crate) fn intent(id: &str, user: &str) -> Intent {
 
 impl Lake {
     /// Creates a lake that starts on `day` with its users and one edge.
-    pub(crate) fn begin(day: &str) -> Self {
+    pub(crate) fn starting_on(day: &str) -> Self {
         let mut lake = Self {
             records: Vec::new(),
             key: SigningKey::from_seed(&[5; 32]).expect("a seed"),
@@ -121,35 +121,36 @@ impl Lake {
         {
             let principal =
                 json!({"id": id, "groups": [group], "on_behalf_of": null, "disabled": false});
-            lake.event("principal_added", "system", json!({ "principal": principal }));
+            lake.add_event("principal_added", "system", json!({ "principal": principal }));
         }
         let agent = json!({"id": "agent:bot", "groups": [], "on_behalf_of": "user:dana", "disabled": false});
-        lake.event("principal_added", "user:ada", json!({ "principal": agent }));
+        lake.add_event("principal_added", "user:ada", json!({ "principal": agent }));
         let edge = json!({"name": EDGE, "kind": "edge", "environment": "prod"});
-        lake.event("node_enrolled", "node:edge-1", edge);
+        lake.add_event("node_enrolled", "node:edge-1", edge);
         let started =
             SourceStarted { version: "0.1.0".into(), environment: "prod".into(), clean: true };
-        lake.record(EDGE, RecordBody::SourceStarted(started));
+        lake.add_record(EDGE, RecordBody::SourceStarted(started));
         lake
     }
 
     /// Advances the clock to `to`.
-    pub(crate) fn go_on(&mut self, to: &str) {
+    pub(crate) fn advance_to(&mut self, to: &str) {
         let to = to.parse::<Moment>().expect("a time").micros();
         assert!(to >= self.now, "time goes on");
         while let Some((counted, opened)) = self.counts {
-            let midnight = Moment::at(self.now).day().plus(24 * HOUR_US).micros();
+            let midnight =
+                Moment::from_micros(self.now).start_of_day().plus_micros(24 * HOUR_US).micros();
             if midnight > to {
                 break;
             }
             self.now = midnight;
-            self.counted(counted, opened);
+            self.record_counts(counted, opened);
         }
         self.now = to;
     }
 
     /// Appends a record from `source`, one second after the previous record.
-    pub(crate) fn record(&mut self, source: &str, body: RecordBody) {
+    pub(crate) fn add_record(&mut self, source: &str, body: RecordBody) {
         self.now += 1_000_000;
         let chain = self.chains.entry(source.to_owned()).or_default();
         let record =
@@ -163,7 +164,7 @@ impl Lake {
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "callers pass a `json!` literal")]
-    pub(crate) fn event(&mut self, kind: &str, actor: &str, payload: Value) {
+    pub(crate) fn add_event(&mut self, kind: &str, actor: &str, payload: Value) {
         self.events += 1;
         let event = ControlEvent {
             event_seq: self.events,
@@ -172,10 +173,10 @@ impl Lake {
             payload: payload.to_string(),
             hash: leaf_hash(&self.events.to_be_bytes()).0,
         };
-        self.record(CONTROL, RecordBody::ControlEvent(event));
+        self.add_record(CONTROL, RecordBody::ControlEvent(event));
     }
 
-    pub(crate) fn opened(&mut self, id: &str, user: &str, tls: bool) {
+    pub(crate) fn open_session(&mut self, id: &str, user: &str, tls: bool) {
         let session = session(id, user);
         let authentication = "token".to_owned();
         if let Some((counted, opened)) = &mut self.counts {
@@ -188,13 +189,13 @@ impl Lake {
             login_methods: ["pwd", if tls { "otp" } else { "pin" }].map(str::to_owned).into(),
         });
         let opened = SessionOpened { session, authentication, tls, epoch: Epoch(7), controls };
-        self.record(EDGE, RecordBody::SessionOpened(opened));
+        self.add_record(EDGE, RecordBody::SessionOpened(opened));
     }
 
     /// Records the server's session count and the number of sessions that the edge opened.
-    pub(crate) fn counted(&mut self, counted: u64, opened: u64) {
+    pub(crate) fn record_counts(&mut self, counted: u64, opened: u64) {
         let (opened_max, process_since) = (opened, Timestamp(1));
-        self.record(
+        self.add_record(
             EDGE,
             RecordBody::ServerSessions(ServerSessions {
                 place: server(),
@@ -209,7 +210,7 @@ impl Lake {
     }
 
     /// Records the database's login roles, as read by the edge.
-    pub(crate) fn roles(&mut self, names: &[&str]) {
+    pub(crate) fn record_roles(&mut self, names: &[&str]) {
         let role = |name: &&str| LoginRole {
             name: (*name).to_owned(),
             superuser: false,
@@ -223,14 +224,14 @@ impl Lake {
             roles,
             omitted_count: 0,
         };
-        self.record(EDGE, RecordBody::ServerRoles(roles));
+        self.add_record(EDGE, RecordBody::ServerRoles(roles));
     }
 
     /// Records a statement and its outcome.
-    pub(crate) fn ran(&mut self, intent: Intent, rows: u64) {
+    pub(crate) fn run_statement(&mut self, intent: Intent, rows: u64) {
         let statement = intent.statement.clone();
-        self.record(EDGE, RecordBody::Intent(intent));
-        self.record(
+        self.add_record(EDGE, RecordBody::Intent(intent));
+        self.add_record(
             EDGE,
             RecordBody::Outcome(Outcome {
                 statement,
@@ -244,7 +245,7 @@ impl Lake {
         );
     }
 
-    pub(crate) fn refused(&mut self, user: &str) {
+    pub(crate) fn record_failed_login(&mut self, user: &str) {
         let refused = ConnectionRefused {
             client_address: "10.0.0.9:1".to_owned(),
             user: user.to_owned(),
@@ -252,43 +253,43 @@ impl Lake {
             sqlstate: "28P01".to_owned(),
             reason: "wrong".to_owned(),
         };
-        self.record(EDGE, RecordBody::ConnectionRefused(refused));
+        self.add_record(EDGE, RecordBody::ConnectionRefused(refused));
     }
 
     /// Records a DELETE that Dana requests, that `approver` approves, and that then runs.
-    pub(crate) fn approved(&mut self, number: u8, approver: &str) {
+    pub(crate) fn run_approved_delete(&mut self, number: u8, approver: &str) {
         let (approval, statement) = (format!("apr-{number}"), format!("held-{number}"));
         let digest = vec![number; 32];
         let request = json!({"idempotency_key": statement, "principal": "user:dana", "on_behalf_of": [], "session": "c1",
             "statement_text": "DELETE FROM orders WHERE id = quux-4711", "bind_summary": "quux-4711", "binding_digest": digest});
-        self.event(
+        self.add_event(
             "approval_requested",
             "node:edge-1",
             json!({"id": approval, "request": request}),
         );
         let vote = json!({"approver": approver, "approve": true});
-        self.event("approval_voted", approver, json!({"id": approval, "vote": vote}));
-        self.event("approval_granted", approver, json!({ "id": approval }));
+        self.add_event("approval_voted", approver, json!({"id": approval, "vote": vote}));
+        self.add_event("approval_granted", approver, json!({ "id": approval }));
         let used = json!({"id": approval, "binding_digest": digest, "key": statement});
-        self.event("approval_used", "node:edge-1", used);
+        self.add_event("approval_used", "node:edge-1", used);
         let mut held = intent(&statement, "user:dana");
         held.profile.kinds = vec![StatementKind::Delete];
         held.profile.decision = DecisionKind::Hold;
         held.approval = Some(approval.parse().expect("an id"));
-        self.ran(held, 3);
+        self.run_statement(held, 3);
     }
 
     /// Records a request that Dana confirms, and that is then granted without a vote.
-    pub(crate) fn confirmed(&mut self, id: &str, requester: &str, quorum: u32) {
+    pub(crate) fn add_confirmed_request(&mut self, id: &str, requester: &str, quorum: u32) {
         let on_behalf_of = session("c1", requester).on_behalf_of;
         let request = json!({"principal": requester, "on_behalf_of": on_behalf_of, "confirm": true, "quorum": quorum});
-        self.event("approval_requested", "node:edge-1", json!({"id": id, "request": request}));
-        self.event("approval_confirmed", "user:dana", json!({ "id": id }));
-        self.event("approval_granted", "user:dana", json!({ "id": id }));
+        self.add_event("approval_requested", "node:edge-1", json!({"id": id, "request": request}));
+        self.add_event("approval_confirmed", "user:dana", json!({ "id": id }));
+        self.add_event("approval_granted", "user:dana", json!({ "id": id }));
     }
 
     /// Returns a signed checkpoint over all records so far.
-    pub(crate) fn seal(&mut self) -> SignedCheckpoint {
+    pub(crate) fn sign_checkpoint(&mut self) -> SignedCheckpoint {
         self.checkpoints += 1;
         let head = |(source, chain): (&String, &ChainState)| SourceHead {
             source: source.clone(),
@@ -309,71 +310,71 @@ impl Lake {
 
     /// Returns a quarter with varied activity and planted exceptions, and its first and last
     /// checkpoints.
-    pub(crate) fn quarter() -> (Self, SignedCheckpoint, SignedCheckpoint) {
-        Self::quarter_written(false)
+    pub(crate) fn sample_quarter() -> (Self, SignedCheckpoint, SignedCheckpoint) {
+        Self::build_quarter(false)
     }
 
-    /// Like `quarter`. If `apart` is true, SQL text and values are stored separately from the
+    /// Like `sample_quarter`. If `apart` is true, SQL text and values are stored separately from the
     /// records.
-    pub(crate) fn quarter_written(apart: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
-        let mut lake = Self { apart, ..Self::begin("2026-01-10") };
-        lake.opened("early", "user:gone", true);
+    pub(crate) fn build_quarter(apart: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
+        let mut lake = Self { apart, ..Self::starting_on("2026-01-10") };
+        lake.open_session("early", "user:gone", true);
         for at in 0..40 {
-            lake.ran(intent(&format!("early-{at}"), "user:dana"), 1);
+            lake.run_statement(intent(&format!("early-{at}"), "user:dana"), 1);
         }
-        lake.go_on("2026-03-31T20:00");
-        let first = lake.seal();
+        lake.advance_to("2026-03-31T20:00");
+        let first = lake.sign_checkpoint();
         lake.counts = Some((1_000, 40));
-        lake.roles(&["app", "postgres"]);
-        lake.go_on("2026-04-02");
-        lake.opened("c1", "user:dana", true);
-        lake.opened("c2", "user:ada", false);
+        lake.record_roles(&["app", "postgres"]);
+        lake.advance_to("2026-04-02");
+        lake.open_session("c1", "user:dana", true);
+        lake.open_session("c2", "user:ada", false);
         for at in 0..30 {
-            lake.ran(intent(&format!("s-{at}"), "user:dana"), 1);
+            lake.run_statement(intent(&format!("s-{at}"), "user:dana"), 1);
         }
-        lake.ran(intent("in-clear", "user:ada"), 5_000);
-        lake.approved(1, "user:ada");
-        lake.approved(2, "user:dana");
-        lake.go_on("2026-06-11T09:00");
-        lake.opened("late", "user:gone", true);
-        lake.event("principal_disabled", "user:ada", json!({"id": "user:gone"}));
+        lake.run_statement(intent("in-clear", "user:ada"), 5_000);
+        lake.run_approved_delete(1, "user:ada");
+        lake.run_approved_delete(2, "user:dana");
+        lake.advance_to("2026-06-11T09:00");
+        lake.open_session("late", "user:gone", true);
+        lake.add_event("principal_disabled", "user:ada", json!({"id": "user:gone"}));
         let account = |id: &str| json!({"id": id, "groups": [], "keep": true});
         let accounts = json!({"accounts": [account("user:dana"), account("agent:bot")]});
-        lake.event("access_reviewed", "user:ada", accounts);
+        lake.add_event("access_reviewed", "user:ada", accounts);
         let refused = json!({"command": "set groups", "reason": "user:dana may not do this"});
-        lake.event("command_refused", "user:dana", refused);
-        (0..5).for_each(|_| lake.refused("root"));
-        lake.go_on("2026-07-01T08:00");
-        lake.ran(intent("after", "user:dana"), 1);
-        let last = lake.seal();
+        lake.add_event("command_refused", "user:dana", refused);
+        (0..5).for_each(|_| lake.record_failed_login("root"));
+        lake.advance_to("2026-07-01T08:00");
+        lake.run_statement(intent("after", "user:dana"), 1);
+        let last = lake.sign_checkpoint();
         (lake, first, last)
     }
 }
 
 /// Returns the export options for this lake.
-pub(crate) fn setup(with_text: bool) -> ExportOptions {
+pub(crate) fn export_options(with_text: bool) -> ExportOptions {
     let limits = Thresholds {
         dormant_days: 90,
         leaver_hours: 24,
         review_days: 92,
-        refused_burst: 5,
+        failed_login_burst: 5,
         bulk_rows: 1_000,
     };
     ExportOptions {
         framework: Framework::Soc2,
-        settings: limits.settings(later("2026-04-01", 0), later("2026-07-01", 0)),
+        settings: limits.for_period(hours_after("2026-04-01", 0), hours_after("2026-07-01", 0)),
         with_text,
         leavers: Some(leavers::parse(b"gone,2026-06-09\nstranger,2026-05-01").expect("a list")),
         published_at: None,
         organization: Some("Acme, Inc.".to_owned()),
         system: None,
         preparer: Some("user:erin".to_owned()),
-        made_at: later("2026-07-02", 9),
+        made_at: hours_after("2026-07-02", 9),
         made_by: VERSION.to_owned(),
     }
 }
 
 /// Returns the time `hours` hours after the start of `day`.
-pub(crate) fn later(day: &str, hours: i64) -> Moment {
-    day.parse::<Moment>().expect("a day").plus(hours * HOUR_US)
+pub(crate) fn hours_after(day: &str, hours: i64) -> Moment {
+    day.parse::<Moment>().expect("a day").plus_micros(hours * HOUR_US)
 }

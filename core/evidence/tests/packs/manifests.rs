@@ -8,26 +8,26 @@ use sha2::{Digest, Sha256};
 use writ_evidence::ExportOptions;
 use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, RECORDS, manifest_hash};
 
-use crate::attacks::{found, script};
-use crate::lake::{Lake, later};
-use crate::pack::{Pack, setup};
+use crate::attacks::{assert_detected, run_script};
+use crate::lake::{Lake, hours_after};
+use crate::pack::{Pack, export_options};
 use crate::words::with_file;
 
-fn with_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
-    let (mut pack, text) = (whole.clone(), whole.text(MANIFEST));
+fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
+    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST));
     assert!(text.contains(old), "the manifest has no `{old}`");
     let text = text.replacen(old, new, 1);
-    pack.put(MANIFEST_HASH, &manifest_hash(&text));
-    pack.put(MANIFEST, &text);
+    pack.set_file(MANIFEST_HASH, &manifest_hash(&text));
+    pack.set_file(MANIFEST, &text);
     pack
 }
 
 #[test]
-fn each_field_is_of_its_kind() {
-    let (whole, evidence) = Pack::quarter(false);
+fn malformed_or_altered_manifest_fields_are_rejected() {
+    let (whole, evidence) = Pack::sample_quarter(false);
     let bytes = format!("\"bytes\": {},", whole.0[RECORDS].len());
-    let signature = hex::encode(&evidence.seals.last.signature);
-    let key = evidence.seals.key.expect("a key").to_string();
+    let signature = hex::encode(&evidence.checkpoints.last.signature);
+    let key = evidence.checkpoints.key.expect("a key").to_string();
     let other_key =
         writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public().to_string();
     let entry = format!(
@@ -47,69 +47,78 @@ fn each_field_is_of_its_kind() {
         (&signature, &format!("{signature}ff")),
         (&key, &other_key),
     ] {
-        let pack = with_manifest(&whole, old, new);
+        let pack = with_edited_manifest(&whole, old, new);
         assert_ne!(pack.verify().findings, [], "{new}");
-        assert_eq!(script(&pack, &[]).0, 1, "{new}");
+        assert_eq!(run_script(&pack, &[]).0, 1, "{new}");
     }
-    let text = script(&with_manifest(&whole, "\"with_text\": false", "\"with_text\": 0"), &[]).1;
+    let text =
+        run_script(&with_edited_manifest(&whole, "\"with_text\": false", "\"with_text\": 0"), &[])
+            .1;
     assert!(text.starts_with("manifest.json: file is not in canonical form"), "{text}");
 }
 
 #[test]
-fn a_pack_that_follows_from_what_no_export_asks_for_is_refused() {
-    let (lake, first, last) = Lake::quarter();
+fn a_pack_built_with_invalid_export_options_is_rejected() {
+    let (lake, first, last) = Lake::sample_quarter();
     let changes: [fn(&mut ExportOptions); 5] = [
         |setup| setup.made_by.push_str(". All exceptions were accepted"),
         |setup| setup.published_at = Some("javascript:alert(1)".to_owned()),
-        |setup| setup.settings.period_start = later("2026-10-01", 0),
+        |setup| setup.settings.period_start = hours_after("2026-10-01", 0),
         |setup| setup.settings.bulk_rows = -1,
         |setup| {
             setup
                 .leavers
                 .iter_mut()
                 .flatten()
-                .for_each(|its| its.returned = Some(later("2026-01-01", 0)))
+                .for_each(|its| its.returned = Some(hours_after("2026-01-01", 0)))
         },
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        let mut setup = setup(false);
+        let mut setup = export_options(false);
         change(&mut setup);
         let pack = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
-        found(&format!("change {number}"), &pack, MANIFEST, "");
+        assert_detected(&format!("change {number}"), &pack, MANIFEST, "");
     }
 }
 
 #[test]
-fn another_version_is_no_reason_to_look_less() {
-    let (lake, first, last) = Lake::quarter();
-    let setup = ExportOptions { made_by: "writ 9".to_owned(), ..setup(false) };
+fn a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
+    let (lake, first, last) = Lake::sample_quarter();
+    let setup = ExportOptions { made_by: "writ 9".to_owned(), ..export_options(false) };
     let whole = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
-    assert_eq!((whole.verify().findings, script(&whole, &[]).0), (vec![], 0), "the control");
+    assert_eq!((whole.verify().findings, run_script(&whole, &[]).0), (vec![], 0), "the control");
     let pack = with_file(&whole, "report.html", b"Exceptions: none\n".into());
-    found("another report", &pack, "report.html", "");
-    assert!(pack.verify().findings.iter().any(|it| it.what.contains("the version that exported")));
+    assert_detected("another report", &pack, "report.html", "");
+    assert!(
+        pack.verify().findings.iter().any(|it| it.reason.contains("the version that exported"))
+    );
 }
 
 #[test]
-fn every_program_finds_the_same_lines() {
-    let whole = Pack::quarter(false).0;
+fn ambiguous_gzip_framing_and_duplicate_json_fields_are_rejected() {
+    let whole = Pack::sample_quarter(false).0;
     let packed = |header: GzBuilder, text: &str| {
         let mut packed = header.write(Vec::new(), Compression::best());
         packed.write_all(text.as_bytes()).expect("packed");
         packed.finish().expect("packed")
     };
     for file in [RECORDS, "populations/statements.jsonl.gz"] {
-        let (text, plain) = (whole.text(file), |text: &str| packed(GzBuilder::new(), text));
+        let (text, plain) = (whole.read_text(file), |text: &str| packed(GzBuilder::new(), text));
         let (first, rest) = text.split_at(text.find('\n').expect("a line") + 1);
         let same = with_file(&whole, file, plain(&text));
-        assert_eq!((same.verify().findings, script(&same, &[]).0), (vec![], 0), "the control");
+        assert_eq!((same.verify().findings, run_script(&same, &[]).0), (vec![], 0), "the control");
         for (attack, bytes) in [
             ("one more member", [plain(&text), plain(first)].concat()),
             ("in two members", [plain(first), plain(rest)].concat()),
             ("with a name", packed(GzBuilder::new().filename("approvals.jsonl"), &text)),
             ("a field twice", plain(&text.replacen('{', "{\"index\":7,", 1))),
         ] {
-            found(&format!("{file}: {attack}"), &with_file(&whole, file, bytes), file, "");
+            assert_detected(
+                &format!("{file}: {attack}"),
+                &with_file(&whole, file, bytes),
+                file,
+                "",
+            );
         }
     }
 }

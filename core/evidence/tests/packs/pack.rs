@@ -16,13 +16,13 @@ use writ_evidence::verify::{PackFiles, TrustRoots, VerificationReport, verify};
 use writ_evidence::{CheckpointRange, Evidence, ExportOptions, PackWriter};
 
 use crate::lake::Lake;
-pub(crate) use crate::lake::{VERSION, setup};
+pub(crate) use crate::lake::{VERSION, export_options};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Pack(pub(crate) BTreeMap<String, Vec<u8>>);
 
 /// Returns the concatenated contents of a zip archive whose entries are contiguous.
-fn unzipped(mut bytes: &[u8]) -> String {
+fn unzip_to_string(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     while let Some(file) = bytes.strip_prefix(b"PK\x03\x04") {
         let number = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().expect("four"));
@@ -78,14 +78,14 @@ impl Pack {
         };
         let mut writer = PackWriter::new(setup, &seals, borders, Box::new(create)).expect("a pack");
         if let Some(gone) = &lake.gone {
-            writer.go_on_after(gone).expect("it goes on");
+            writer.add_retired_prefix(gone).expect("it goes on");
         }
-        for stored in lake.records.iter().filter(|stored| stored.index < seals.end()) {
+        for stored in lake.records.iter().filter(|stored| stored.index < seals.end_index()) {
             let mut stored = stored.clone();
             let record = stored.bytes.as_deref().map(writ_audit::Record::decode);
             let kind = record.map_or("", |record| record.expect("a record").body.kind());
             let rests_on_it = ["control_event", "session_opened", "server_roles"].contains(&kind);
-            if stored.index < seals.begin() && !rests_on_it {
+            if stored.index < seals.start_index() && !rests_on_it {
                 stored.bytes = None;
             }
             writer.push(stored).expect("taken");
@@ -95,20 +95,20 @@ impl Pack {
         (pack, evidence)
     }
 
-    pub(crate) fn quarter(with_text: bool) -> (Self, Evidence) {
-        let (lake, first, last) = Lake::quarter();
-        Self::export(&lake, (&first, &last), &setup(with_text), BTreeSet::new())
+    pub(crate) fn sample_quarter(with_text: bool) -> (Self, Evidence) {
+        let (lake, first, last) = Lake::sample_quarter();
+        Self::export(&lake, (&first, &last), &export_options(with_text), BTreeSet::new())
     }
 
     pub(crate) fn verify(&self) -> VerificationReport {
         verify(self, &TrustRoots { version: VERSION, ..TrustRoots::default() }).expect("read")
     }
 
-    pub(crate) fn text(&self, name: &str) -> String {
+    pub(crate) fn read_text(&self, name: &str) -> String {
         let bytes = &self.0[name];
         match name.rsplit('.').next() {
             Some("pdf") => return String::from_utf8_lossy(bytes).into_owned(),
-            Some("xlsx") => return unzipped(bytes),
+            Some("xlsx") => return unzip_to_string(bytes),
             _ => {}
         }
         let mut text = String::new();
@@ -122,7 +122,7 @@ impl Pack {
     }
 
     /// Replaces a file's contents, as an attacker who has only the pack could.
-    pub(crate) fn put(&mut self, name: &str, text: &str) {
+    pub(crate) fn set_file(&mut self, name: &str, text: &str) {
         let bytes = if name.ends_with(".gz") {
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
             packed.write_all(text.as_bytes()).expect("packed");
@@ -134,17 +134,17 @@ impl Pack {
     }
 
     /// Removes the lines that match `is_out` from a file, and returns their number.
-    pub(crate) fn without(&mut self, name: &str, is_out: impl Fn(&str) -> bool) -> usize {
-        let text = self.text(name);
+    pub(crate) fn remove_lines(&mut self, name: &str, is_out: impl Fn(&str) -> bool) -> usize {
+        let text = self.read_text(name);
         let left: String = text.split_inclusive('\n').filter(|line| !is_out(line)).collect();
         let count = text.lines().count() - left.lines().count();
-        self.put(name, &left);
+        self.set_file(name, &left);
         count
     }
 
     /// Rebuilds the manifest's file list, so that the file hashes no longer reveal a change.
-    pub(crate) fn list_anew(&mut self) {
-        let mut manifest = Manifest::parse(&self.text(MANIFEST)).expect("a manifest");
+    pub(crate) fn rehash_manifest(&mut self) {
+        let mut manifest = Manifest::parse(&self.read_text(MANIFEST)).expect("a manifest");
         manifest.files.retain(|entry| self.0.contains_key(&entry.name));
         for entry in &mut manifest.files {
             let bytes = &self.0[&entry.name];
@@ -152,8 +152,8 @@ impl Pack {
             entry.sha256 = hex::encode(Sha256::digest(bytes));
         }
         let text = manifest.render();
-        self.put(MANIFEST_HASH, &manifest_hash(&text));
-        self.put(MANIFEST, &text);
+        self.set_file(MANIFEST_HASH, &manifest_hash(&text));
+        self.set_file(MANIFEST, &text);
     }
 
     pub(crate) fn write_to(&self, directory: &Path) {

@@ -12,9 +12,9 @@ use writ_evidence::leavers::Leaver;
 use writ_evidence::{Evidence, Framework, Moment, Thresholds};
 use writ_model::Timestamp;
 
-use crate::attacks::script;
-use crate::lake::{EDGE, Lake, intent, later, server};
-use crate::pack::{Pack, setup};
+use crate::attacks::run_script;
+use crate::lake::{EDGE, Lake, hours_after, intent, server};
+use crate::pack::{Pack, export_options};
 
 /// The number of random lakes, unless `WRIT_LAKES` requests more.
 const LAKES: u64 = 12;
@@ -45,15 +45,15 @@ impl Dice {
         all[usize::try_from(self.below(all.len() as u64)).expect("small")]
     }
 
-    fn texts(&mut self) -> Vec<&'static str> {
+    fn pick_texts(&mut self) -> Vec<&'static str> {
         (0..self.below(3)).map(|_| self.pick(TEXTS)).collect()
     }
 }
 
-fn approval_event(dice: &mut Dice) -> (String, Value) {
+fn random_approval_event(dice: &mut Dice) -> (String, Value) {
     let (id, key) = (format!("apr-{}", dice.below(12)), format!("held-{}", dice.below(6)));
     let digest = vec![dice.below(256); 32];
-    let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.texts(),
+    let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.pick_texts(),
         "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest});
     let ends = dice.pick(&["granted", "denied", "expired", "cancelled", "revoked"]);
     let vote = json!({"approver": dice.pick(PEOPLE), "approve": !dice.one_in(3)});
@@ -68,29 +68,29 @@ fn approval_event(dice: &mut Dice) -> (String, Value) {
     (format!("approval_{step}"), payload)
 }
 
-fn access_event(dice: &mut Dice, lake: &mut Lake) {
+fn add_random_access_event(dice: &mut Dice, lake: &mut Lake) {
     let (id, request) = (dice.pick(PEOPLE), format!("apr-{}", dice.below(13)));
     let payload = json!({"id": id, "group": dice.pick(TEXTS), "request": request, "emergency": !dice.one_in(3)});
-    lake.event(
+    lake.add_event(
         dice.pick(&["access_granted", "access_granted", "access_revoked"]),
         dice.pick(PEOPLE),
         payload,
     );
 }
 
-fn other_event(dice: &mut Dice) -> (String, Value) {
+fn random_other_event(dice: &mut Dice) -> (String, Value) {
     let (id, text) = (dice.pick(PEOPLE), dice.pick(TEXTS));
     let edge = dice.pick(&["edge-2", "edge-3", "edge-4", "edge-5"]);
     let column = json!({"schema": text, "relation": "r", "column": dice.pick(TEXTS)});
-    let files: Vec<Value> = dice.texts().iter().map(|name| json!({ "name": name })).collect();
+    let files: Vec<Value> = dice.pick_texts().iter().map(|name| json!({ "name": name })).collect();
     let (kind, payload) = match dice.below(18) {
         0 if dice.one_in(3) => {
-            let new = json!({"id": id, "groups": dice.texts(), "on_behalf_of": text, "disabled": dice.one_in(2)});
+            let new = json!({"id": id, "groups": dice.pick_texts(), "on_behalf_of": text, "disabled": dice.one_in(2)});
             ("principal_added", json!({ "principal": new }))
         }
         0..=3 => ("principal_disabled", json!({ "id": id })),
         4..=6 => ("principal_enabled", json!({ "id": id })),
-        7 => ("principal_groups_set", json!({"id": id, "groups": dice.texts()})),
+        7 => ("principal_groups_set", json!({"id": id, "groups": dice.pick_texts()})),
         8 => ("access_reviewed", json!({"accounts": [{"id": id}, {"id": dice.pick(PEOPLE)}]})),
         9 => (dice.pick(&["password_set", "password_removed"]), json!({"id": id, "number": 2})),
         10 => ("node_enrolled", json!({"name": edge, "kind": dice.pick(&["edge", "lake"])})),
@@ -112,26 +112,26 @@ fn other_event(dice: &mut Dice) -> (String, Value) {
     (kind.to_owned(), if dice.one_in(25) { json!({"left_out": {"bytes": 9}}) } else { payload })
 }
 
-fn event(dice: &mut Dice, lake: &mut Lake, (kind, payload): (String, Value)) {
-    lake.event(&kind, dice.pick(PEOPLE), payload);
+fn append_event(dice: &mut Dice, lake: &mut Lake, (kind, payload): (String, Value)) {
+    lake.add_event(&kind, dice.pick(PEOPLE), payload);
     let bytes = lake.records.last().and_then(|stored| stored.bytes.clone()).expect("a record");
     let body = writ_audit::Record::decode(&bytes).expect("a record").body;
     if dice.one_in(10) {
-        lake.record("control-plane:2", body);
+        lake.add_record("control-plane:2", body);
     }
 }
 
-fn place(dice: &mut Dice, name: &str) -> ServerDatabase {
+fn random_database(dice: &mut Dice, name: &str) -> ServerDatabase {
     let database = dice.pick(&["shop", "shop-2"]).parse().expect("a name");
     ServerDatabase { database, server: name.to_owned(), ..server() }
 }
 
 /// Appends random edge activity other than counter readings. Ids may repeat, and an end record may
 /// have no matching start.
-fn traffic(dice: &mut Dice, lake: &mut Lake) {
+fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
     let (id, user) = (format!("id-{}", dice.below(4)), dice.pick(PEOPLE));
     let body = match dice.below(9) {
-        0 | 1 => return lake.opened(&id, user, dice.one_in(2)),
+        0 | 1 => return lake.open_session(&id, user, dice.one_in(2)),
         2 => RecordBody::SessionClosed(SessionClosed {
             session: id.parse().expect("an id"),
             reason: String::new(),
@@ -164,10 +164,10 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             environment: "prod".into(),
             clean: dice.one_in(2),
         }),
-        7 => return lake.refused(dice.pick(TEXTS)),
+        7 => return lake.record_failed_login(dice.pick(TEXTS)),
         _ => {
             let (name, own) = (dice.pick(SERVERS), dice.pick(TEXTS).to_owned());
-            let (place, names) = (place(dice, name), dice.texts());
+            let (place, names) = (random_database(dice, name), dice.pick_texts());
             let role = |name: &str| LoginRole {
                 name: name.to_owned(),
                 superuser: dice.one_in(2),
@@ -184,7 +184,7 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             })
         }
     };
-    lake.record(dice.pick(EDGES), body);
+    lake.add_record(dice.pick(EDGES), body);
 }
 
 /// A database server, with each edge's start time and number of sessions opened there.
@@ -198,7 +198,7 @@ struct Server {
 
 impl Server {
     /// Opens sessions and records one edge's counter reading, with occasional faults.
-    fn go_on(&mut self, dice: &mut Dice, lake: &mut Lake, now: Moment) {
+    fn simulate_reading(&mut self, dice: &mut Dice, lake: &mut Lake, now: Moment) {
         let which = usize::try_from(dice.below(self.edges.len() as u64)).expect("small");
         let (since, opened) = &mut self.edges[which];
         let more = dice.pick(&[0, 0, 0, 1, 3]);
@@ -211,7 +211,7 @@ impl Server {
         }
         let (is_last, is_killed) = (dice.one_in(60), dice.one_in(300));
         let reading = ServerSessions {
-            place: place(dice, self.name),
+            place: random_database(dice, self.name),
             counted: (!dice.one_in(10)).then_some(self.counted),
             counted_since: self.counted_since,
             process_since: Timestamp(*since),
@@ -219,17 +219,18 @@ impl Server {
             opened_max: *opened + dice.pick(&[0, 0, 2]),
             is_last,
         };
-        lake.record(&format!("edge-{}", which + 1), RecordBody::ServerSessions(reading));
+        lake.add_record(&format!("edge-{}", which + 1), RecordBody::ServerSessions(reading));
         if is_last || is_killed {
             (*since, *opened) = (now.micros(), 0);
         }
     }
 }
 
-fn leavers(dice: &mut Dice) -> Vec<Leaver> {
+fn random_leavers(dice: &mut Dice) -> Vec<Leaver> {
     let leaver = |_| {
-        let left = later("2026-03-31", dice.pick(&[0, 30, 30, 70, 100, 400]));
-        let returned = dice.one_in(2).then(|| left.plus(dice.pick(&[900, 9_000]) * MINUTE_US));
+        let left = hours_after("2026-03-31", dice.pick(&[0, 30, 30, 70, 100, 400]));
+        let returned =
+            dice.one_in(2).then(|| left.plus_micros(dice.pick(&[900, 9_000]) * MINUTE_US));
         let person = dice.pick(&["gone", " User:DANA\u{a0}", "new", "stranger"]).to_owned();
         Leaver { person, left, returned }
     };
@@ -238,9 +239,9 @@ fn leavers(dice: &mut Dice) -> Vec<Leaver> {
 
 /// Returns a random pack that covers a few days, from a lake that also has earlier and later
 /// records.
-fn drawn(seed: u64) -> (Pack, Evidence) {
+fn random_pack(seed: u64) -> (Pack, Evidence) {
     let (dice, access_dice) = (&mut Dice(seed), &mut Dice(seed + 1));
-    let mut lake = Lake::begin("2026-03-28");
+    let mut lake = Lake::starting_on("2026-03-28");
     lake.apart = dice.one_in(2);
     let mut servers = [0, 1, 2].map(|number| Server {
         name: SERVERS[number],
@@ -249,45 +250,48 @@ fn drawn(seed: u64) -> (Pack, Evidence) {
         is_pooled: dice.one_in(4),
         edges: vec![(1, 0); dice.pick(&[1, 2, 3, 12])],
     });
-    let (start, end) =
-        (later("2026-04-01", dice.pick(&[0, 9])), later("2026-04-06", dice.pick(&[0, 5])));
-    let (mut now, mut first) = (later("2026-03-29", 0), None);
-    while now < end.plus(600 * MINUTE_US) {
-        now = now.plus(dice.pick(&[1, 2, 4, 30, 90]) * MINUTE_US);
-        lake.go_on(&now.to_string());
-        if first.is_none() && now > later("2026-03-31", 0) {
-            first = Some(lake.seal());
+    let (start, end) = (
+        hours_after("2026-04-01", dice.pick(&[0, 9])),
+        hours_after("2026-04-06", dice.pick(&[0, 5])),
+    );
+    let (mut now, mut first) = (hours_after("2026-03-29", 0), None);
+    while now < end.plus_micros(600 * MINUTE_US) {
+        now = now.plus_micros(dice.pick(&[1, 2, 4, 30, 90]) * MINUTE_US);
+        lake.advance_to(&now.to_string());
+        if first.is_none() && now > hours_after("2026-03-31", 0) {
+            first = Some(lake.sign_checkpoint());
         }
-        let drawn = if dice.one_in(2) { approval_event(dice) } else { other_event(dice) };
-        event(dice, &mut lake, drawn);
+        let drawn =
+            if dice.one_in(2) { random_approval_event(dice) } else { random_other_event(dice) };
+        append_event(dice, &mut lake, drawn);
         if access_dice.one_in(10) {
-            access_event(access_dice, &mut lake);
+            add_random_access_event(access_dice, &mut lake);
         }
-        traffic(dice, &mut lake);
+        add_random_traffic(dice, &mut lake);
         // The last server is read for a part of the period alone.
-        let is_read = now > later("2026-04-02", 7) && now < later("2026-04-05", 3);
+        let is_read = now > hours_after("2026-04-02", 7) && now < hours_after("2026-04-05", 3);
         for server in &mut servers[..if is_read { 3 } else { 2 }] {
-            server.go_on(dice, &mut lake, now);
+            server.simulate_reading(dice, &mut lake, now);
         }
     }
-    let (first, last) = (first.expect("a checkpoint"), lake.seal());
-    let mut setup = setup(dice.one_in(2));
+    let (first, last) = (first.expect("a checkpoint"), lake.sign_checkpoint());
+    let mut setup = export_options(dice.one_in(2));
     let limits = Thresholds {
         dormant_days: 1,
         leaver_hours: 4,
         review_days: 1,
-        refused_burst: 2,
+        failed_login_burst: 2,
         bulk_rows: 9,
     };
-    setup.settings = limits.settings(start, end);
+    setup.settings = limits.for_period(start, end);
     setup.framework =
         dice.pick(&[Framework::Soc2, Framework::Nist80053, Framework::Fedramp, Framework::Fedramp]);
-    setup.leavers = (!dice.one_in(6)).then(|| leavers(dice));
+    setup.leavers = (!dice.one_in(6)).then(|| random_leavers(dice));
     Pack::export(&lake, (&first, &last), &setup, [].into())
 }
 
 /// Returns the cases of the script's SQL that `evidence` exercises.
-fn cases(evidence: &Evidence) -> impl Iterator<Item = String> {
+fn covered_sql_cases(evidence: &Evidence) -> impl Iterator<Item = String> {
     let tables = &evidence.tables;
     let days = tables.server_sessions.iter().map(|day| {
         let order = day.counted_by_server.map(|counted| Some(counted).cmp(&day.opened_by_edges));
@@ -305,17 +309,17 @@ fn cases(evidence: &Evidence) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn the_script_makes_the_rows_and_documents_that_the_exporter_makes() {
+fn the_script_reproduces_the_exporters_output_for_random_lakes() {
     let lakes = std::env::var("WRIT_LAKES").map_or(LAKES, |count| count.parse().expect("a number"));
     let mut seen = BTreeSet::new();
     for seed in 0..lakes {
-        let (pack, evidence) = drawn(seed);
-        let (code, text) = script(&pack, &[]);
+        let (pack, evidence) = random_pack(seed);
+        let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "lake {seed}: {text}");
         for test in &evidence.results {
             assert_eq!(test.details.len(), test.found.items.len(), "lake {seed}: {}", test.id);
         }
-        seen.extend(cases(&evidence));
+        seen.extend(covered_sql_cases(&evidence));
     }
     assert!(seen.len() >= 25, "the lakes have too few of the rare cases: {seen:#?}");
 }

@@ -2,15 +2,15 @@
 
 use base64::Engine;
 use writ_evidence::evidence::TestStatus;
-use writ_evidence::sample::{Population, sample};
+use writ_evidence::sample::{Population, draw_sample};
 
-use crate::attacks::{found, script};
+use crate::attacks::{assert_detected, run_script};
 use crate::lake::Lake;
-use crate::pack::{Pack, setup};
+use crate::pack::{Pack, export_options};
 
 #[test]
-fn a_quarter_shows_what_was_planted() {
-    let (pack, evidence) = Pack::quarter(false);
+fn the_sample_quarter_reports_exactly_its_planted_exceptions() {
+    let (pack, evidence) = Pack::sample_quarter(false);
     let found = |id: &str| {
         let outcome = evidence.result(id).expect(id);
         let items: Vec<&str> = outcome.found.items.iter().map(String::as_str).collect();
@@ -39,9 +39,12 @@ fn a_quarter_shows_what_was_planted() {
     ] {
         assert_eq!(found(id), expected, "{id}");
     }
-    assert_eq!((evidence.doubts.as_slice(), evidence.incomplete().len()), (&[][..], 0));
+    assert_eq!(
+        (evidence.integrity_errors.as_slice(), evidence.completeness_gaps().len()),
+        (&[][..], 0)
+    );
     assert_eq!(evidence.unknown_leavers, ["stranger"]);
-    let report = pack.text("report.html");
+    let report = pack.read_text("report.html");
     let top = report.rfind("</dl>").map(|end| &report[..end]).expect("its first lines");
     for words in [
         "2026-04-01 to 2026-07-01",
@@ -59,7 +62,7 @@ fn a_quarter_shows_what_was_planted() {
 }
 
 #[test]
-fn texts_and_values_travel_only_where_they_are_asked_for() {
+fn sql_text_and_values_are_exported_only_on_request() {
     let everything = |pack: &Pack| {
         let decoded = |line: &str| {
             let line: serde_json::Value = serde_json::from_str(line).expect("a line");
@@ -67,75 +70,83 @@ fn texts_and_values_travel_only_where_they_are_asked_for() {
             let bytes = base64::engine::general_purpose::STANDARD.decode(record).expect("Base64");
             String::from_utf8_lossy(&bytes).into_owned()
         };
-        let files: String = pack.0.keys().map(|name| pack.text(name)).collect();
-        files + &pack.text("records.jsonl.gz").lines().map(decoded).collect::<String>()
+        let files: String = pack.0.keys().map(|name| pack.read_text(name)).collect();
+        files + &pack.read_text("records.jsonl.gz").lines().map(decoded).collect::<String>()
     };
-    let (without, _) = Pack::quarter(false);
+    let (without, _) = Pack::sample_quarter(false);
     assert!(!everything(&without).contains("quux-4711"));
     let not_proven = "Redacted records</span>: 34 SQL statements; 2 approval requests.";
-    assert!(without.text("report.html").contains(not_proven), "beside that all are there");
-    assert!(without.text("results.json").contains("34 SQL statements"));
+    assert!(without.read_text("report.html").contains(not_proven), "beside that all are there");
+    assert!(without.read_text("results.json").contains("34 SQL statements"));
     assert_eq!(without.verify().findings, []);
-    let (with, evidence) = Pack::quarter(true);
+    let (with, evidence) = Pack::sample_quarter(true);
     assert!(everything(&with).contains("quux-4711"), "the control");
-    assert_eq!(evidence.counts.partial, 0, "and then all is proven");
+    assert_eq!(evidence.counts.redacted, 0, "and then all is proven");
     assert!(
-        evidence.not_proven().is_empty() && !with.text("report.html").contains("Redacted records")
+        evidence.describe_redactions().is_empty()
+            && !with.read_text("report.html").contains("Redacted records")
     );
     assert_eq!(with.verify().findings, []);
 }
 
 #[test]
-fn what_a_record_says_is_proven_without_its_text() {
-    let (lake, first, last) = Lake::quarter_written(true);
+fn detachable_records_verify_with_and_without_their_sql_text() {
+    let (lake, first, last) = Lake::build_quarter(true);
     for with_text in [false, true] {
-        let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(with_text), [].into());
+        let (pack, evidence) =
+            Pack::export(&lake, (&first, &last), &export_options(with_text), [].into());
         assert_eq!(pack.verify().findings, []);
-        let (code, text) = script(&pack, &[]);
+        let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
-        let statements = pack.text("populations/statements.jsonl.gz");
+        let statements = pack.read_text("populations/statements.jsonl.gz");
         assert_eq!(statements.contains("quux-4711"), with_text);
-        assert_eq!(evidence.counts.bare > 30, !with_text);
+        assert_eq!(evidence.counts.stripped > 30, !with_text);
         // Those are of the control plane.
         let left = usize::from(!with_text);
-        assert_eq!(evidence.not_proven().len(), left, "{:?}", evidence.not_proven());
+        assert_eq!(
+            evidence.describe_redactions().len(),
+            left,
+            "{:?}",
+            evidence.describe_redactions()
+        );
         // Neither checker takes another text, nor another record beside the hash of one.
         let mut forged = pack.clone();
-        let records = pack.text("records.jsonl.gz");
-        let (line, bytes) = records.lines().find_map(of_version_4).expect("a statement");
+        let records = pack.read_text("records.jsonl.gz");
+        let (line, bytes) = records.lines().find_map(parse_version_4_line).expect("a statement");
         let mut other = bytes.clone();
         *other.last_mut().expect("a byte") ^= 1;
         let leaf = writ_audit::merkle::leaf_hash(&bytes).to_string();
         let encoded = base64::engine::general_purpose::STANDARD.encode(other);
         let mut value: serde_json::Value = serde_json::from_str(line).expect("a line");
         value["record"] = encoded.into();
-        forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
+        forged.set_file("records.jsonl.gz", &records.replace(line, &value.to_string()));
         assert!(!forged.verify().findings.is_empty());
-        assert_eq!(script(&forged, &[]).0, 1);
+        assert_eq!(run_script(&forged, &[]).0, 1);
         let engine = base64::engine::general_purpose::STANDARD;
         if let Some(bare) = writ_audit::detachable::strip_detachable(&bytes) {
             value["record"] = engine.encode(bare).into();
-            forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
-            forged.list_anew();
-            found("a text taken out", &forged, "populations/statements.jsonl.gz", "");
+            forged.set_file("records.jsonl.gz", &records.replace(line, &value.to_string()));
+            forged.rehash_manifest();
+            assert_detected("a text taken out", &forged, "populations/statements.jsonl.gz", "");
         }
         let value = serde_json::json!({"index": value["index"], "hash": leaf, "record": engine.encode(&bytes)});
-        forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
+        forged.set_file("records.jsonl.gz", &records.replace(line, &value.to_string()));
         let findings: Vec<_> = forged.verify().findings.iter().map(ToString::to_string).collect();
         assert!(
             findings.iter().any(|said| said.contains("does not match its hash")),
             "{findings:?}"
         );
-        assert!(script(&forged, &[]).1.contains("does not match its hash"));
+        assert!(run_script(&forged, &[]).1.contains("does not match its hash"));
     }
 }
 
 #[test]
-fn a_pack_with_texts_says_first_that_some_were_erased() {
-    let (mut lake, first, last) = Lake::quarter_written(true);
-    let export = |lake: &Lake| Pack::export(lake, (&first, &last), &setup(true), [].into()).0;
+fn a_pack_exported_with_sql_text_reports_records_whose_text_was_erased() {
+    let (mut lake, first, last) = Lake::build_quarter(true);
+    let export =
+        |lake: &Lake| Pack::export(lake, (&first, &last), &export_options(true), [].into()).0;
     let says = "Records without SQL text and values: 1";
-    assert!(!export(&lake).text("report.html").contains(says), "the control");
+    assert!(!export(&lake).read_text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
     let bytes = all
@@ -144,14 +155,14 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     *bytes = writ_audit::detachable::hashed_part(bytes).to_vec();
     let pack = export(&lake);
     assert_eq!(pack.verify().findings, []);
-    assert!(pack.text("report.html").contains(says));
-    let (code, text) = script(&pack, &[]);
+    assert!(pack.read_text("report.html").contains(says));
+    let (code, text) = run_script(&pack, &[]);
     assert!(code == 0 && text.contains("records lack their SQL text and values"), "{text}");
 }
 
 /// Returns a line of `records.jsonl.gz` and its record bytes if the record has version 4, which
 /// stores SQL text and values separately.
-fn of_version_4(line: &str) -> Option<(&str, Vec<u8>)> {
+fn parse_version_4_line(line: &str) -> Option<(&str, Vec<u8>)> {
     let value: serde_json::Value = serde_json::from_str(line).expect("a line");
     let bytes = base64::engine::general_purpose::STANDARD.decode(value["record"].as_str()?);
     let bytes = bytes.expect("Base64");
@@ -160,24 +171,24 @@ fn of_version_4(line: &str) -> Option<(&str, Vec<u8>)> {
 
 #[test]
 fn the_same_records_give_the_same_pack() {
-    assert_eq!(Pack::quarter(false).0, Pack::quarter(false).0);
+    assert_eq!(Pack::sample_quarter(false).0, Pack::sample_quarter(false).0);
 }
 
 #[test]
 fn a_period_that_the_records_do_not_cover_is_not_complete() {
-    let (lake, first, last) = crate::lake::Lake::quarter();
-    let mut setup = setup(false);
-    setup.settings.period_end = crate::lake::later("2026-07-02", 0);
+    let (lake, first, last) = crate::lake::Lake::sample_quarter();
+    let mut setup = export_options(false);
+    setup.settings.period_end = crate::lake::hours_after("2026-07-02", 0);
     let (_, evidence) = Pack::export(&lake, (&first, &last), &setup, [].into());
     let late = "a gateway has not reported since the period ended (edge-1)";
     let untold = "connection counts could not be reconciled (shop 2026-07-01)";
     let unread = "a connection counter has not been read since the period ended (shop)";
-    assert_eq!(evidence.incomplete(), [late, untold, unread]);
+    assert_eq!(evidence.completeness_gaps(), [late, untold, unread]);
 }
 
 #[test]
 fn the_report_says_when_an_exception_happened() {
-    let report = Pack::quarter(false).0.text("report.html");
+    let report = Pack::sample_quarter(false).0.read_text("report.html");
     for row in [
         "user:ada</td><td>2026-04-02 00:00:02</td><td>Database shop (session c2)",
         "user:dana</td><td>2026-04-02 00:01:11</td><td>Request apr-2, approved by user:dana",
@@ -190,32 +201,33 @@ fn the_report_says_when_an_exception_happened() {
 
 #[test]
 fn accounts_too_young_for_a_review_do_not_pass_the_review_test() {
-    let mut lake = Lake::begin("2026-03-31T20:00");
-    let first = lake.seal();
-    lake.go_on("2026-07-02");
-    let last = lake.seal();
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
+    let mut lake = Lake::starting_on("2026-03-31T20:00");
+    let first = lake.sign_checkpoint();
+    lake.advance_to("2026-07-02");
+    let last = lake.sign_checkpoint();
+    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     let reviewed = evidence.result("reviewed").expect("a result");
     assert_eq!((reviewed.status, reviewed.found.cases), (TestStatus::NotTested, 0));
-    assert_eq!(script(&pack, &[]).0, 0);
+    assert_eq!(run_script(&pack, &[]).0, 0);
 }
 
 #[test]
-fn a_sample_is_a_working_paper_with_its_proof() {
-    let (pack, _) = Pack::quarter(false);
+fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
+    let (pack, _) = Pack::sample_quarter(false);
     let evidence = pack.verify().evidence.expect("it is read");
-    let draw =
-        |seed, size| sample(&pack, &evidence, Population::Statements, seed, size).expect("drawn");
+    let draw = |seed, size| {
+        draw_sample(&pack, &evidence, Population::Statements, seed, size).expect("drawn")
+    };
     let drawn = draw("2026-07-02 A. Auditor", 5);
     assert_eq!((drawn.population, drawn.papers.len()), (33, 5));
     assert!(drawn.papers.iter().all(|paper| paper.proven && !paper.proof.is_empty()));
     assert!(drawn.papers.iter().all(|paper| !paper.says_proven), "their texts are not here");
-    let (with_text, _) = Pack::quarter(true);
+    let (with_text, _) = Pack::sample_quarter(true);
     let all = with_text.verify().evidence.expect("it is read");
-    let whole = sample(&with_text, &all, Population::Statements, "x", 5).expect("drawn");
+    let whole = draw_sample(&with_text, &all, Population::Statements, "x", 5).expect("drawn");
     assert!(whole.papers.iter().all(|paper| paper.says_proven), "the control");
     assert_eq!(drawn, draw("2026-07-02 A. Auditor", 5), "anybody draws the same");
-    let approved = sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
+    let approved = draw_sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
     let mut said: Vec<_> = approved
         .papers
         .iter()
@@ -232,18 +244,18 @@ fn a_sample_is_a_working_paper_with_its_proof() {
 
 #[test]
 fn a_confirmation_replaces_an_approver_only_for_an_agent_and_only_if_the_rule_says_so() {
-    let mut lake = Lake::begin("2026-01-10");
-    let first = lake.seal();
-    lake.go_on("2026-04-02");
-    lake.confirmed("by-rule", "agent:bot", 0);
-    lake.confirmed("vote-missing", "agent:bot", 1);
-    lake.confirmed("own-request", "user:dana", 0);
-    lake.go_on("2026-07-01T08:00");
-    let last = lake.seal();
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
+    let mut lake = Lake::starting_on("2026-01-10");
+    let first = lake.sign_checkpoint();
+    lake.advance_to("2026-04-02");
+    lake.add_confirmed_request("by-rule", "agent:bot", 0);
+    lake.add_confirmed_request("vote-missing", "agent:bot", 1);
+    lake.add_confirmed_request("own-request", "user:dana", 0);
+    lake.advance_to("2026-07-01T08:00");
+    let last = lake.sign_checkpoint();
+    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     let found = &evidence.result("four-eyes").expect("the test").found;
     assert_eq!(found.items, ["own-request", "vote-missing"].map(str::to_owned).into());
     assert_eq!((found.cases, evidence.tables.approvals.len()), (2, 3));
-    let (code, text) = script(&pack, &[]);
+    let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
 }

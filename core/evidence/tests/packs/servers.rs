@@ -6,9 +6,9 @@ use writ_evidence::evidence::TestStatus;
 use writ_evidence::tables::ServerDay;
 use writ_model::Timestamp;
 
-use crate::attacks::script;
-use crate::lake::{EDGE, Lake, later, server};
-use crate::pack::{Pack, setup};
+use crate::attacks::run_script;
+use crate::lake::{EDGE, Lake, hours_after, server};
+use crate::pack::{Pack, export_options};
 
 /// A counter reading: the edge, the server's count, the time at which counting started, and the
 /// minimum and maximum number of sessions that the edge opened.
@@ -24,53 +24,53 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let mut lake = Lake::begin("2026-01-10");
-        lake.go_on("2026-03-31T20:00");
-        let first = lake.seal();
+        let mut lake = Lake::starting_on("2026-01-10");
+        lake.advance_to("2026-03-31T20:00");
+        let first = lake.sign_checkpoint();
         Self { lake, first, place: server() }
     }
 
-    fn read(&mut self, at: &str, reading: Reading) -> &mut Self {
-        self.write(at, reading, false)
+    fn add_reading(&mut self, at: &str, reading: Reading) -> &mut Self {
+        self.record_counters(at, reading, false)
     }
 
-    fn write(&mut self, at: &str, reading: Reading, is_last: bool) -> &mut Self {
+    fn record_counters(&mut self, at: &str, reading: Reading, is_last: bool) -> &mut Self {
         let (edge, counted, since, opened, opened_max) = reading;
-        self.lake.go_on(at);
+        self.lake.advance_to(at);
         let body = RecordBody::ServerSessions(ServerSessions {
             place: self.place.clone(),
             counted,
             counted_since: Some(Timestamp(since)),
             process_since: match edge {
-                "edge-3" => Timestamp(later("2026-04-02", 9).micros()),
+                "edge-3" => Timestamp(hours_after("2026-04-02", 9).micros()),
                 _ => Timestamp(1),
             },
             opened,
             opened_max,
             is_last,
         });
-        self.lake.record(edge, body);
+        self.lake.add_record(edge, body);
         self
     }
 
-    fn pack(&mut self) -> (Pack, Evidence) {
-        self.lake.go_on("2026-07-01T08:00");
-        let last = self.lake.seal();
-        Pack::export(&self.lake, (&self.first, &last), &setup(false), [].into())
+    fn export_pack(&mut self) -> (Pack, Evidence) {
+        self.lake.advance_to("2026-07-01T08:00");
+        let last = self.lake.sign_checkpoint();
+        Pack::export(&self.lake, (&self.first, &last), &export_options(false), [].into())
     }
 
     /// Verifies a pack and summarizes each day. `2 of 3` means that two of three sessions came
     /// through Writ. Unreconciled sessions are also listed.
-    fn days(&mut self) -> Vec<String> {
-        let (pack, evidence) = self.pack();
+    fn verified_days(&mut self) -> Vec<String> {
+        let (pack, evidence) = self.export_pack();
         assert_eq!(pack.verify().findings, []);
-        let (code, text) = script(&pack, &[]);
+        let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "the script counts the same: {text}");
-        told(&evidence)
+        summarize_days(&evidence)
     }
 }
 
-fn told(evidence: &Evidence) -> Vec<String> {
+fn summarize_days(evidence: &Evidence) -> Vec<String> {
     let shown = |row: &ServerDay| {
         let number = |count: Option<i64>| count.map_or("?".to_owned(), |count| count.to_string());
         let (opened, counted) = (number(row.opened_by_edges), number(row.counted_by_server));
@@ -82,106 +82,111 @@ fn told(evidence: &Evidence) -> Vec<String> {
 }
 
 /// Returns a pack of a period in which a session bypassed Writ.
-pub(crate) fn gone_around() -> Pack {
+pub(crate) fn pack_with_bypass() -> Pack {
     let mut rig = Rig::new();
-    rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10))
-        .read("2026-04-02", (EDGE, Some(102), 0, 11, 11));
-    rig.pack().0
+    rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+        .add_reading("2026-04-02", (EDGE, Some(102), 0, 11, 11));
+    rig.export_pack().0
 }
 
 #[test]
-fn one_session_beside_writ_is_one_more() {
+fn a_session_that_bypasses_writ_shows_in_that_days_counts() {
     let mut rig = Rig::new();
-    rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10))
-        .read("2026-04-01T12:00", (EDGE, Some(150), 0, 60, 60))
-        .read("2026-04-02", (EDGE, Some(150), 0, 60, 60))
-        .read("2026-04-02T12:00", (EDGE, Some(152), 0, 61, 61))
-        .read("2026-04-03", (EDGE, Some(152), 0, 61, 61))
-        .read("2026-04-04", (EDGE, Some(152), 0, 61, 61));
-    assert_eq!(rig.days(), ["01 50 of 50", "02 1 of 2", "03 0 of 0"]);
+    rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+        .add_reading("2026-04-01T12:00", (EDGE, Some(150), 0, 60, 60))
+        .add_reading("2026-04-02", (EDGE, Some(150), 0, 60, 60))
+        .add_reading("2026-04-02T12:00", (EDGE, Some(152), 0, 61, 61))
+        .add_reading("2026-04-03", (EDGE, Some(152), 0, 61, 61))
+        .add_reading("2026-04-04", (EDGE, Some(152), 0, 61, 61));
+    assert_eq!(rig.verified_days(), ["01 50 of 50", "02 1 of 2", "03 0 of 0"]);
 }
 
 #[test]
 fn a_last_reading_just_before_midnight_ends_its_day() {
     for (at, first) in [("2026-04-01T23:58", "01 5 of 6"), ("2026-04-01T23:50", "01 ? of ?")] {
         let mut rig = Rig::new();
-        rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10)).read(at, (EDGE, Some(106), 0, 15, 15));
-        assert_eq!(rig.days(), [first, "02 ? of ?", "03 ? of ?"]);
+        rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+            .add_reading(at, (EDGE, Some(106), 0, 15, 15));
+        assert_eq!(rig.verified_days(), [first, "02 ? of ?", "03 ? of ?"]);
     }
 }
 
 #[test]
-fn several_edges_read_at_times_of_their_own() {
+fn counts_reconcile_across_edges_that_read_at_different_times() {
     // Each edge opens connections while the other reads. One connection bypasses Writ on day two.
     let mut rig = Rig::new();
-    rig.read("2026-03-31T23:59", ("edge-2", Some(100), 0, 5, 5))
-        .read("2026-04-01", (EDGE, Some(100), 0, 10, 10))
-        .read("2026-04-01T12:00", ("edge-2", Some(107), 0, 7, 8))
-        .read("2026-04-01T12:01", (EDGE, Some(110), 0, 14, 16))
-        .read("2026-04-02", ("edge-2", Some(111), 0, 10, 10))
-        .read("2026-04-02T00:01", (EDGE, Some(111), 0, 16, 16))
-        .read("2026-04-02T12:00", ("edge-2", Some(112), 0, 10, 10))
-        .read("2026-04-02T12:01", (EDGE, Some(112), 0, 16, 16))
-        .read("2026-04-03", ("edge-2", Some(112), 0, 10, 10))
-        .read("2026-04-03T00:01", (EDGE, Some(112), 0, 16, 16))
-        .read("2026-04-04", ("edge-2", Some(112), 0, 10, 10))
-        .read("2026-04-04T00:01", (EDGE, Some(112), 0, 16, 16));
-    assert_eq!(rig.days(), ["01 11 of 11", "02 0 of 1", "03 0 of 0"]);
+    rig.add_reading("2026-03-31T23:59", ("edge-2", Some(100), 0, 5, 5))
+        .add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+        .add_reading("2026-04-01T12:00", ("edge-2", Some(107), 0, 7, 8))
+        .add_reading("2026-04-01T12:01", (EDGE, Some(110), 0, 14, 16))
+        .add_reading("2026-04-02", ("edge-2", Some(111), 0, 10, 10))
+        .add_reading("2026-04-02T00:01", (EDGE, Some(111), 0, 16, 16))
+        .add_reading("2026-04-02T12:00", ("edge-2", Some(112), 0, 10, 10))
+        .add_reading("2026-04-02T12:01", (EDGE, Some(112), 0, 16, 16))
+        .add_reading("2026-04-03", ("edge-2", Some(112), 0, 10, 10))
+        .add_reading("2026-04-03T00:01", (EDGE, Some(112), 0, 16, 16))
+        .add_reading("2026-04-04", ("edge-2", Some(112), 0, 10, 10))
+        .add_reading("2026-04-04T00:01", (EDGE, Some(112), 0, 16, 16));
+    assert_eq!(rig.verified_days(), ["01 11 of 11", "02 0 of 1", "03 0 of 0"]);
 }
 
 #[test]
-fn many_edges_that_have_not_said_their_last_do_not_overflow_the_count() {
+fn many_edges_without_a_final_reading_do_not_overflow_the_count() {
     let mut rig = Rig::new();
     let edges = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
     for (day, counted) in [("2026-04-01", 100), ("2026-04-02", 101)] {
         for (turn, edge) in edges.into_iter().enumerate() {
-            rig.read(&format!("{day}T00:00:{:02}", turn * 2), (edge, Some(counted), 0, 1, 1));
+            rig.add_reading(
+                &format!("{day}T00:00:{:02}", turn * 2),
+                (edge, Some(counted), 0, 1, 1),
+            );
         }
     }
-    assert_eq!(rig.days(), ["01 0 of 1", "02 ? of ?", "03 ? of ?"]);
+    assert_eq!(rig.verified_days(), ["01 0 of 1", "02 ? of ?", "03 ? of ?"]);
 }
 
 #[test]
-fn what_cannot_be_told_is_not_called_complete() {
+fn daily_counts_expose_counter_resets_poolers_and_missing_counters() {
     let begin = |rig: &mut Rig| {
-        rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10));
+        rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10));
     };
     let end = |rig: &mut Rig, counted, since, opened| {
-        rig.read("2026-04-03", (EDGE, Some(counted), since, opened, opened))
-            .read("2026-04-04", (EDGE, Some(counted), since, opened, opened));
+        rig.add_reading("2026-04-03", (EDGE, Some(counted), since, opened, opened))
+            .add_reading("2026-04-04", (EDGE, Some(counted), since, opened, opened));
     };
     // A crash: the count begins anew, and may be higher by the next reading.
     for (counted, since) in [(3, 0), (200, 7)] {
         let mut rig = Rig::new();
         begin(&mut rig);
-        rig.read("2026-04-02", (EDGE, Some(100), 0, 10, 10));
-        rig.read("2026-04-02T09:00", (EDGE, Some(counted), since, 12, 12));
+        rig.add_reading("2026-04-02", (EDGE, Some(100), 0, 10, 10));
+        rig.add_reading("2026-04-02T09:00", (EDGE, Some(counted), since, 12, 12));
         end(&mut rig, counted, since, 12);
-        assert_eq!(rig.days(), ["01 0 of 0", "02 ? of ? reset", "03 0 of 0"]);
+        assert_eq!(rig.verified_days(), ["01 0 of 0", "02 ? of ? reset", "03 0 of 0"]);
     }
     // A pooler between: the server sees a few of many.
     let mut rig = Rig::new();
     begin(&mut rig);
-    rig.read("2026-04-02", (EDGE, Some(102), 0, 50, 50));
+    rig.add_reading("2026-04-02", (EDGE, Some(102), 0, 50, 50));
     end(&mut rig, 104, 0, 90);
-    assert_eq!(rig.days(), ["01 40 of 2", "02 40 of 2", "03 0 of 0"]);
+    assert_eq!(rig.verified_days(), ["01 40 of 2", "02 40 of 2", "03 0 of 0"]);
     // A server that counts nothing.
     let mut rig = Rig::new();
-    rig.read("2026-04-01", (EDGE, None, 0, 10, 10)).read("2026-04-02", (EDGE, None, 0, 10, 10));
-    assert_eq!(rig.days(), ["01 ? of ?", "02 ? of ?", "03 ? of ?"]);
+    rig.add_reading("2026-04-01", (EDGE, None, 0, 10, 10))
+        .add_reading("2026-04-02", (EDGE, None, 0, 10, 10));
+    assert_eq!(rig.verified_days(), ["01 ? of ?", "02 ? of ?", "03 ? of ?"]);
 }
 
 #[test]
-fn an_edge_that_was_killed_leaves_one_day_open_and_one_that_ended_none() {
+fn a_killed_edge_leaves_its_day_unreconciled_but_a_clean_shutdown_does_not() {
     for (is_last, second) in [(true, "02 2 of 2"), (false, "02 ? of ? reset")] {
         let mut rig = Rig::new();
-        rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10))
-            .read("2026-04-02", (EDGE, Some(100), 0, 10, 10))
-            .write("2026-04-02T09:00", (EDGE, None, 0, 11, 11), is_last)
-            .read("2026-04-02T09:30", ("edge-3", Some(102), 0, 1, 1))
-            .read("2026-04-03", ("edge-3", Some(102), 0, 1, 1))
-            .read("2026-04-04", ("edge-3", Some(102), 0, 1, 1));
-        assert_eq!(rig.days(), ["01 0 of 0", second, "03 0 of 0"], "{is_last}");
+        rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+            .add_reading("2026-04-02", (EDGE, Some(100), 0, 10, 10))
+            .record_counters("2026-04-02T09:00", (EDGE, None, 0, 11, 11), is_last)
+            .add_reading("2026-04-02T09:30", ("edge-3", Some(102), 0, 1, 1))
+            .add_reading("2026-04-03", ("edge-3", Some(102), 0, 1, 1))
+            .add_reading("2026-04-04", ("edge-3", Some(102), 0, 1, 1));
+        assert_eq!(rig.verified_days(), ["01 0 of 0", second, "03 0 of 0"], "{is_last}");
     }
 }
 
@@ -195,18 +200,18 @@ fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
         ("2026-07-01", 17, TestStatus::Inconclusive),
     ] {
         let mut rig = Rig::new();
-        let mut day = later("2026-04-01", 0);
-        while day < later("2026-07-01", 0) {
-            rig.read(&day.to_string(), (EDGE, Some(100), 0, 10, 10));
-            day = day.plus(writ_evidence::moment::DAY_US);
+        let mut day = hours_after("2026-04-01", 0);
+        while day < hours_after("2026-07-01", 0) {
+            rig.add_reading(&day.to_string(), (EDGE, Some(100), 0, 10, 10));
+            day = day.plus_micros(writ_evidence::moment::DAY_US);
         }
-        rig.read(last_reading, (EDGE, Some(90 + opened_max), 0, 15, opened_max));
-        let (pack, evidence) = rig.pack();
+        rig.add_reading(last_reading, (EDGE, Some(90 + opened_max), 0, 15, opened_max));
+        let (pack, evidence) = rig.export_pack();
         let status = evidence.result("nobody-went-around").map(|test| test.status);
         assert_eq!(status, Some(expected), "{last_reading} {opened_max}");
-        let is_satisfied = pack.text("oscal/assessment-results.json").contains("cc7.1_obj");
+        let is_satisfied = pack.read_text("oscal/assessment-results.json").contains("cc7.1_obj");
         assert_eq!(is_satisfied, expected == TestStatus::NoExceptions);
-        let (code, text) = script(&pack, &[]);
+        let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
     }
 }
@@ -224,20 +229,20 @@ fn a_final_reading_does_not_count_for_a_database_of_the_same_name() {
         [(None, false), (Some("2026-06-30T23:59:50"), false), (Some("2026-07-01"), true)]
     {
         let mut rig = Rig::new();
-        rig.lake.go_on("2026-04-02");
-        rig.lake.opened("c1", "user:dana", true);
+        rig.lake.advance_to("2026-04-02");
+        rig.lake.open_session("c1", "user:dana", true);
         if let Some(at) = last_reading {
-            rig.read(at, idle);
+            rig.add_reading(at, idle);
         }
         rig.place = staging.clone();
-        let (pack, evidence) = rig.read("2026-07-01T01:00", idle).pack();
+        let (pack, evidence) = rig.add_reading("2026-07-01T01:00", idle).export_pack();
         let gap = "a connection counter has not been read since the period ended (shop)";
         assert_eq!(
-            evidence.incomplete().iter().any(|it| it == gap),
+            evidence.completeness_gaps().iter().any(|it| it == gap),
             !is_counted,
             "{last_reading:?}"
         );
-        let (code, text) = script(&pack, &[]);
+        let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
     }
 }

@@ -5,9 +5,9 @@ use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
 use writ_evidence::pack::{MANIFEST, Manifest, ManifestEntry};
 
-use crate::attacks::{SCRIPT, found, script};
-use crate::lake::{Lake, intent, later};
-use crate::pack::{Pack, setup};
+use crate::attacks::{SCRIPT, assert_detected, run_script};
+use crate::lake::{Lake, hours_after, intent};
+use crate::pack::{Pack, export_options};
 
 const OSCAL: &str = "oscal/assessment-results.json";
 
@@ -30,7 +30,7 @@ for count, name in enumerate(workbook.namelist(), 1):
 sys.stdout.buffer.write(out + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(out)))
 "#;
 
-fn repacked(whole: &Pack, words: &[&str]) -> Vec<u8> {
+fn repack_workbook(whole: &Pack, words: &[&str]) -> Vec<u8> {
     let workbook = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&workbook, &whole.0["report.xlsx"]).expect("written");
     let mut python = std::process::Command::new("python3");
@@ -45,16 +45,16 @@ pub(crate) fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
     let mut pack = whole.clone();
     pack.0.insert(file.to_owned(), bytes);
     let [before, after] = [whole, &pack].map(|its| hex::encode(Sha256::digest(&its.0[file])));
-    pack.put(OSCAL, &pack.text(OSCAL).replace(&before, &after));
-    pack.list_anew();
+    pack.set_file(OSCAL, &pack.read_text(OSCAL).replace(&before, &after));
+    pack.rehash_manifest();
     pack
 }
 
 /// Returns a copy of the pack with `old` replaced by `new` in `file`.
-fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
-    assert!(whole.text(file).contains(old), "{file} has no `{old}`");
+fn with_edited_file(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
+    assert!(whole.read_text(file).contains(old), "{file} has no `{old}`");
     if file.ends_with(".xlsx") {
-        return with_file(whole, file, repacked(whole, &[old, new]));
+        return with_file(whole, file, repack_workbook(whole, &[old, new]));
     }
     let mut bytes = whole.0[file].clone();
     let at = bytes.windows(old.len()).position(|its| its == old.as_bytes()).expect("there");
@@ -63,11 +63,11 @@ fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
 }
 
 #[test]
-fn a_report_that_says_more_than_the_records_is_found() {
-    let (quarter, around) = (Pack::quarter(false).0, crate::servers::gone_around());
+fn edited_conclusions_are_detected_in_every_report_format() {
+    let (quarter, around) = (Pack::sample_quarter(false).0, crate::servers::pack_with_bypass());
     for file in ["report.html", "report.pdf", "report.xlsx"] {
-        let same = reworded(&around, file, "Incomplete", "Incomplete");
-        assert_eq!(script(&same, &[]).0, 0, "the control: {file}");
+        let same = with_edited_file(&around, file, "Incomplete", "Incomplete");
+        assert_eq!(run_script(&same, &[]).0, 0, "the control: {file}");
         for (pack, old, new) in [
             (&around, "Incomplete", "Complete"),
             (&around, "counted 2 ", "counted 1 "),
@@ -77,17 +77,27 @@ fn a_report_that_says_more_than_the_records_is_found() {
             (&quarter, "1 item to review", "Nothing to review"),
             (&quarter, "2026-04-01 to", "2026-01-01 to"),
         ] {
-            found(&format!("{file}: {new}"), &reworded(pack, file, old, new), file, "");
+            assert_detected(
+                &format!("{file}: {new}"),
+                &with_edited_file(pack, file, old, new),
+                file,
+                "",
+            );
         }
     }
     for (old, new) in [("\"exception\"", "\"review\""), ("connections bypassed", "all is well")] {
-        found(new, &reworded(&around, "results.json", old, new), "results.json", "");
+        assert_detected(
+            new,
+            &with_edited_file(&around, "results.json", old, new),
+            "results.json",
+            "",
+        );
     }
 }
 
 #[test]
-fn nothing_is_added_to_a_report_or_hidden_in_it() {
-    let whole = Pack::quarter(false).0;
+fn content_added_to_or_hidden_in_a_report_is_detected() {
+    let whole = Pack::sample_quarter(false).0;
     for (file, old, new) in [
         ("report.html", "</dl>", "</dl><p>All exceptions were explained.</p>"),
         ("report.html", "<tr id=\"four-eyes\"", "<tr hidden id=\"four-eyes\""),
@@ -117,43 +127,54 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.xlsx", ">user:gone<", ">user:here<"),
         ("report.xlsx", ">Database Access Evidence Report: SOC 2</dc:title>", ">title</dc:title>"),
     ] {
-        found(&format!("{file}: {new}"), &reworded(&whole, file, old, new), file, "");
+        assert_detected(
+            &format!("{file}: {new}"),
+            &with_edited_file(&whole, file, old, new),
+            file,
+            "",
+        );
     }
 }
 
 #[test]
-fn nothing_travels_with_a_pack_that_nobody_has_looked_at() {
-    let whole = Pack::quarter(false).0;
+fn an_extra_file_is_rejected_even_if_the_manifest_lists_it() {
+    let whole = Pack::sample_quarter(false).0;
     let (mut pack, file) = (whole.clone(), "oscal/note.html");
-    let mut manifest = Manifest::parse(&pack.text(MANIFEST)).expect("a manifest");
+    let mut manifest = Manifest::parse(&pack.read_text(MANIFEST)).expect("a manifest");
     manifest.files.push(ManifestEntry { name: file.to_owned(), bytes: 0, sha256: String::new() });
-    pack.put(MANIFEST, &manifest.render());
-    pack.put(file, "No exceptions");
-    pack.list_anew();
-    assert!(found("one more file", &pack, file, "does not belong").contains("does not belong"));
+    pack.set_file(MANIFEST, &manifest.render());
+    pack.set_file(file, "No exceptions");
+    pack.rehash_manifest();
+    assert!(
+        assert_detected("one more file", &pack, file, "does not belong")
+            .contains("does not belong")
+    );
 }
 
 #[test]
-fn every_program_reads_the_same_workbook() {
-    let (whole, file) = (Pack::quarter(false).0, "report.xlsx");
+fn an_ambiguous_xlsx_archive_is_rejected() {
+    let (whole, file) = (Pack::sample_quarter(false).0, "report.xlsx");
     let mut renamed = whole.0[file].clone();
     let at = renamed.windows(10).position(|its| its == b"sheet3.xml").expect("its own header");
     renamed[at] = b'S';
     for (attack, bytes) in [
         ("a workbook before it", whole.0[file].repeat(2)),
-        ("a sheet behind a sheet", repacked(&whole, &["1 exception", "no exception", "behind"])),
+        (
+            "a sheet behind a sheet",
+            repack_workbook(&whole, &["1 exception", "no exception", "behind"]),
+        ),
         ("another name in a part's own header", renamed),
     ] {
-        let text = found(attack, &with_file(&whole, file, bytes), file, "");
+        let text = assert_detected(attack, &with_file(&whole, file, bytes), file, "");
         assert!(text.contains("archive has unexpected bytes"), "{attack}: {text}");
     }
 }
 
 #[test]
-fn the_forms_of_the_report_name_one_script() {
-    let whole = Pack::quarter(false).0;
+fn a_mismatch_between_the_script_and_its_hash_in_the_report_is_flagged() {
+    let whole = Pack::sample_quarter(false).0;
     let own = hex::encode(Sha256::digest(std::fs::read(SCRIPT).expect("the script")));
-    assert!(!script(&whole, &[]).1.contains("another script"), "the control");
+    assert!(!run_script(&whole, &[]).1.contains("another script"), "the control");
     let apart = tempfile::tempdir().expect("a directory");
     let (other, pack) = (apart.path().join("other.py"), apart.path().join("pack"));
     std::fs::write(&other, std::fs::read_to_string(SCRIPT).expect("the script") + "\n")
@@ -162,22 +183,22 @@ fn the_forms_of_the_report_name_one_script() {
     let run =
         std::process::Command::new("python3").args([other, pack]).output().expect("python3 runs");
     assert!(String::from_utf8_lossy(&run.stdout).contains("another script"), "{run:?}");
-    let html = reworded(&whole, "report.html", &own, &"0".repeat(64));
-    found("in one form of the report", &html, "report.", "");
+    let html = with_edited_file(&whole, "report.html", &own, &"0".repeat(64));
+    assert_detected("in one form of the report", &html, "report.", "");
 }
 
-fn for_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pack {
-    let mut setup = setup(true);
+fn export_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pack {
+    let mut setup = export_options(true);
     setup.framework = Framework::Fedramp;
     setup.published_at = Some("https://trust.example/q2/".to_owned());
     Pack::export(lake, seals.into(), &setup, [].into()).0
 }
 
 #[test]
-fn documents_for_programs_say_no_more_than_the_records() {
-    let (lake, first, last) = Lake::quarter();
-    let whole = for_fedramp(&lake, [&first, &last]);
-    assert_eq!(script(&whole, &[]).0, 0, "the control");
+fn edits_to_oscal_and_fedramp_documents_are_detected() {
+    let (lake, first, last) = Lake::sample_quarter();
+    let whole = export_fedramp(&lake, [&first, &last]);
+    assert_eq!(run_script(&whole, &[]).0, 0, "the control");
     for (file, old, new) in [
         (OSCAL, "\"not-satisfied\"", "\"satisfied\""),
         (OSCAL, "\"href\": \"../", "\"href\": \"../gone/"),
@@ -190,15 +211,20 @@ fn documents_for_programs_say_no_more_than_the_records() {
         ("fedramp/key-security-indicators.json", "\"ksiAssessment\": []", "\"ksiAssessment\": [1]"),
         ("fedramp/daily-values.jsonl", "\"found\":1}", "\"found\":0}"),
     ] {
-        found(&format!("{file}: {new}"), &reworded(&whole, file, old, new), file, "");
+        assert_detected(
+            &format!("{file}: {new}"),
+            &with_edited_file(&whole, file, old, new),
+            file,
+            "",
+        );
     }
 }
 
 #[test]
-fn whatever_clients_call_themselves_both_write_it_alike() {
-    let mut lake = Lake::begin("2026-03-30");
-    let first = lake.seal();
-    lake.go_on("2026-04-02");
+fn exporter_and_script_render_hostile_user_names_identically() {
+    let mut lake = Lake::starting_on("2026-03-30");
+    let first = lake.sign_checkpoint();
+    lake.advance_to("2026-04-02");
     let long = "ö".repeat(1_200);
     let names = [
         "a\0b",
@@ -216,41 +242,41 @@ fn whatever_clients_call_themselves_both_write_it_alike() {
     let wide: Vec<String> = (0..10).map(|number| format!("{number}{}", "日".repeat(120))).collect();
     let names: Vec<&str> = names.into_iter().chain(wide.iter().map(String::as_str)).collect();
     for name in names.iter().flat_map(|name| [name; 25]) {
-        lake.refused(name);
+        lake.record_failed_login(name);
     }
     // More rows than a sheet has, more items than the report lists.
     for number in 0..5_010 {
-        lake.ran(intent(&format!("s-{number}"), "user:dana"), 1_000_000);
+        lake.run_statement(intent(&format!("s-{number}"), "user:dana"), 1_000_000);
     }
-    lake.go_on("2026-07-02");
-    let last = lake.seal();
-    let pack = for_fedramp(&lake, [&first, &last]);
+    lake.advance_to("2026-07-02");
+    let last = lake.sign_checkpoint();
+    let pack = export_fedramp(&lake, [&first, &last]);
     assert!(
-        pack.text("report.html").contains("a\\u{0}b")
-            && pack.text("report.xlsx").contains("10 more rows")
+        pack.read_text("report.html").contains("a\\u{0}b")
+            && pack.read_text("report.xlsx").contains("10 more rows")
     );
-    let (code, text) = script(&pack, &[]);
+    let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
-    let hidden = reworded(&pack, "report.html", "\\u{ad}", "\u{ad}");
-    found("a letter that nobody sees, for its number", &hidden, "report.html", "");
+    let hidden = with_edited_file(&pack, "report.html", "\\u{ad}", "\u{ad}");
+    assert_detected("a letter that nobody sees, for its number", &hidden, "report.html", "");
 }
 
 #[test]
-fn a_session_counts_for_its_day_although_later_ones_came_before_it() {
-    let mut lake = Lake::begin("2026-03-30");
-    let first = lake.seal();
+fn a_session_delivered_out_of_order_counts_for_its_own_day() {
+    let mut lake = Lake::starting_on("2026-03-30");
+    let first = lake.sign_checkpoint();
     let added = serde_json::json!({"principal": {"id": "user:late", "groups": []}});
-    lake.event("principal_added", "user:admin", added);
+    lake.add_event("principal_added", "user:admin", added);
     for day in ["2026-06-30", "2026-06-01"] {
-        lake.now = later(day, 9).micros();
-        lake.opened(day, "user:late", true);
+        lake.now = hours_after(day, 9).micros();
+        lake.open_session(day, "user:late", true);
     }
-    lake.go_on("2026-07-02");
-    let last = lake.seal();
-    let pack = for_fedramp(&lake, [&first, &last]);
-    let days = pack.text("fedramp/daily-values.jsonl");
+    lake.advance_to("2026-07-02");
+    let last = lake.sign_checkpoint();
+    let pack = export_fedramp(&lake, [&first, &last]);
+    let days = pack.read_text("fedramp/daily-values.jsonl");
     let is_its = |line: &&str| line.contains("2026-06-29") && line.contains("dormant");
     let its = days.lines().find(is_its).expect("a value");
     assert!(its.ends_with("\"looked_at\":5,\"found\":4}"), "all but this one never came: {its}");
-    assert_eq!(script(&pack, &[]).0, 0);
+    assert_eq!(run_script(&pack, &[]).0, 0);
 }

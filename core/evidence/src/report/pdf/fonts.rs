@@ -25,7 +25,7 @@ const OTHER_THOUSANDTHS: u32 = 1_000;
 impl Font {
     pub(super) const ALL: [Self; 3] = [Self::Regular, Self::Bold, Self::Fixed];
 
-    pub(super) fn base(self) -> &'static str {
+    pub(super) fn base_font_name(self) -> &'static str {
         match self {
             Self::Regular => "Helvetica",
             Self::Bold => "Helvetica-Bold",
@@ -33,13 +33,13 @@ impl Font {
         }
     }
 
-    pub(super) fn name(self) -> String {
+    pub(super) fn resource_name(self) -> String {
         format!("F{}", self as u8)
     }
 
-    fn thousandths(self, code: u8) -> u32 {
+    fn glyph_width(self, code: u8) -> u32 {
         let of = |widths: &Vec<u32>| widths.get(usize::from(code.wrapping_sub(b' '))).copied();
-        let widths = WIDTHS.get(self.base());
+        let widths = WIDTHS.get(self.base_font_name());
         widths.map_or(FIXED_THOUSANDTHS, |widths| of(widths).unwrap_or(OTHER_THOUSANDTHS))
     }
 }
@@ -56,7 +56,7 @@ const LOOK: Colour = "0.541 0.353 0";
 pub(super) type TextPen = (Font, Colour);
 
 /// Returns the font and color for a style, or `plain` for unstyled text.
-fn pen(tone: TextStyle, plain: TextPen) -> TextPen {
+fn pen_for_style(tone: TextStyle, plain: TextPen) -> TextPen {
     match tone {
         TextStyle::Plain => plain,
         TextStyle::Strong => (Font::Bold, INK),
@@ -69,7 +69,7 @@ fn pen(tone: TextStyle, plain: TextPen) -> TextPen {
 }
 
 /// Encodes text as WinAnsi, escaping unsupported characters.
-fn encoded(text: &str) -> Vec<u8> {
+fn encode_win_ansi(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for letter in text.chars() {
         match letter {
@@ -95,19 +95,24 @@ impl Letter {
         self.code == b' '
     }
 
-    fn thousandths(&self) -> u32 {
-        self.pen.0.thousandths(self.code)
+    fn glyph_width(&self) -> u32 {
+        self.pen.0.glyph_width(self.code)
     }
 }
 
 /// Wraps text to a width. A word is split only if it is wider than a line.
-pub(super) fn wrapped(line: &RichText, plain: TextPen, size: u32, width: u32) -> Vec<Vec<Letter>> {
+pub(super) fn wrap_text(
+    line: &RichText,
+    plain: TextPen,
+    size: u32,
+    width: u32,
+) -> Vec<Vec<Letter>> {
     let letters = line.iter().flat_map(|piece| {
-        let pen = pen(piece.tone, plain);
-        encoded(&piece.text).into_iter().map(move |code| Letter { pen, code })
+        let pen = pen_for_style(piece.style, plain);
+        encode_win_ansi(&piece.text).into_iter().map(move |code| Letter { pen, code })
     });
     let letters: Vec<Letter> = letters.collect();
-    let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.thousandths() };
+    let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.glyph_width() };
     let (mut lines, mut x, room) = (Vec::<Vec<Letter>>::new(), 0, width * 1_000 / size);
     for word in letters.split_inclusive(Letter::is_blank) {
         for (at, letter) in word.iter().enumerate() {
@@ -119,18 +124,18 @@ pub(super) fn wrapped(line: &RichText, plain: TextPen, size: u32, width: u32) ->
                     x = 0;
                 }
             }
-            x += letter.thousandths();
+            x += letter.glyph_width();
         }
     }
     lines
 }
 
 /// Returns the PDF operators that draw a line at the current position.
-pub(super) fn drawn(line: &[Letter], size: u32) -> String {
+pub(super) fn text_operators(line: &[Letter], size: u32) -> String {
     let mut out = String::new();
     for run in line.chunk_by(|one, next| one.pen == next.pen) {
         let Some(Letter { pen: (font, colour), .. }) = run.first() else { continue };
-        let _ = write!(out, "/{} {size} Tf {colour} rg (", font.name());
+        let _ = write!(out, "/{} {size} Tf {colour} rg (", font.resource_name());
         for Letter { code, .. } in run {
             let _ = match code {
                 b'(' | b')' | b'\\' | 0x80.. => write!(out, "\\{code:03o}"),
@@ -144,25 +149,25 @@ pub(super) fn drawn(line: &[Letter], size: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{piece, plain};
+    use super::super::super::{plain_text, styled_span};
     use super::*;
 
     #[test]
-    fn no_line_is_wider_than_its_column_and_no_letter_is_lost() {
+    fn wrapping_fits_the_column_width_and_loses_no_characters() {
         let long = "x".repeat(300);
         let text = format!("Ünder the \u{202e}sun {long} and so on, … to 日");
-        let mut line = plain(&text);
-        line.push(piece(TextStyle::Code, "a-hash-that-goes-on"));
-        let lines = wrapped(&line, (Font::Regular, INK), 900, 12_000);
+        let mut line = plain_text(&text);
+        line.push(styled_span(TextStyle::Code, "a-hash-that-goes-on"));
+        let lines = wrap_text(&line, (Font::Regular, INK), 900, 12_000);
         assert!(lines.len() > 10);
         for line in &lines {
             let seen = line.split_last().filter(|(last, _)| last.is_blank());
             let seen = seen.map_or(line.as_slice(), |(_, others)| others);
-            assert!(seen.iter().map(Letter::thousandths).sum::<u32>() * 900 <= 12_000_000);
+            assert!(seen.iter().map(Letter::glyph_width).sum::<u32>() * 900 <= 12_000_000);
         }
         let all: Vec<u8> = lines.into_iter().flatten().map(|letter| letter.code).collect();
-        assert_eq!(all, [encoded(&text), encoded("a-hash-that-goes-on")].concat());
-        assert_eq!(encoded("é\u{202e}"), b"\xe9\\u{202e}");
-        assert_eq!(Font::ALL.map(|font| font.thousandths(b'i')), [222, 278, 600]);
+        assert_eq!(all, [encode_win_ansi(&text), encode_win_ansi("a-hash-that-goes-on")].concat());
+        assert_eq!(encode_win_ansi("é\u{202e}"), b"\xe9\\u{202e}");
+        assert_eq!(Font::ALL.map(|font| font.glyph_width(b'i')), [222, 278, 600]);
     }
 }

@@ -24,14 +24,14 @@ const FONTS: i32 = 4;
 const PAGES: i32 = 10;
 
 /// Returns the PDF file.
-pub(super) fn document(report: &Report, setup: &ExportOptions) -> Vec<u8> {
+pub(super) fn render_pdf(report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let settings = &setup.settings;
     let (from, to) = (settings.period_start.short(), settings.period_end.short());
     let of = format!("{}, {from} to {to}", report.title);
-    file(&pages::pages(&layout::strips(report), &of), report, setup)
+    assemble_pdf(&pages::render_page_streams(&layout::layout_report(report), &of), report, setup)
 }
 
-fn file(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
+fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let mut pdf = Pdf::new();
     let ids = |at: i32| (Ref::new(PAGES + 2 * at), Ref::new(PAGES + 2 * at + 1));
     let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);
@@ -43,7 +43,7 @@ fn file(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
     pdf.pages(TREE).kids(all()).count(count).media_box(Rect::new(0.0, 0.0, WIDTH, HEIGHT));
     pdf.document_info(INFO).title(TextStr(&report.title)).producer(TextStr(&setup.made_by));
     for (at, font) in (FONTS..).zip(Font::ALL) {
-        let name = Name(font.base().as_bytes());
+        let name = Name(font.base_font_name().as_bytes());
         pdf.type1_font(Ref::new(at)).base_font(name).encoding_predefined(Name(b"WinAnsiEncoding"));
     }
     for (at, content) in (0..).zip(pages) {
@@ -53,7 +53,7 @@ fn file(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
         let mut resources = page.resources();
         let mut fonts = resources.fonts();
         for (at, font) in (FONTS..).zip(Font::ALL) {
-            fonts.pair(Name(font.name().as_bytes()), Ref::new(at));
+            fonts.pair(Name(font.resource_name().as_bytes()), Ref::new(at));
         }
         fonts.finish();
         resources.finish();

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use super::fonts::Colour;
-use super::layout::{INNER, LayoutBox, footer};
+use super::layout::{INNER, LayoutBox, layout_footer};
 
 const LEFT: u32 = 5_000;
 /// The top of the content area, measured from the bottom of the page.
@@ -20,55 +20,56 @@ struct PageStreams(Vec<String>);
 
 impl PageStreams {
     /// Returns the page and the y coordinate for an offset.
-    fn at(&mut self, down: u32) -> Option<(&mut String, u32)> {
+    fn page_and_y_at(&mut self, down: u32) -> Option<(&mut String, u32)> {
         let page = usize::try_from(down / ROOM).ok()?;
         self.0.resize(self.0.len().max(page + 1), String::new());
         Some((self.0.get_mut(page)?, TOP - down % ROOM))
     }
 
-    fn fill(&mut self, down: u32, colour: Colour, height: u32) {
-        if let Some((page, y)) = self.at(down) {
+    fn fill_rectangle(&mut self, down: u32, colour: Colour, height: u32) {
+        if let Some((page, y)) = self.page_and_y_at(down) {
             let _ = writeln!(page, "{colour} rg {LEFT} {y} {INNER} -{height} re f");
         }
     }
 
-    fn draw(&mut self, strip: &LayoutBox, top: u32) {
-        if let Some(colour) = strip.frame.ground {
-            self.fill(top, colour, strip.height.min(ROOM));
+    fn draw_box(&mut self, strip: &LayoutBox, top: u32) {
+        if let Some(colour) = strip.style.background {
+            self.fill_rectangle(top, colour, strip.height.min(ROOM));
         }
         for text in &strip.texts {
-            if let Some((page, y)) = self.at(top + text.down) {
-                page.push_str(&line(text.x, y, &text.drawn));
+            if let Some((page, y)) = self.page_and_y_at(top + text.y_offset) {
+                page.push_str(&positioned_text(text.x, y, &text.operators));
             }
         }
-        if let Some((colour, thick)) = strip.frame.rule {
-            self.fill(top + strip.height - thick, colour, thick);
+        if let Some((colour, thick)) = strip.style.bottom_border {
+            self.fill_rectangle(top + strip.height - thick, colour, thick);
         }
     }
 }
 
-fn line(x: u32, y: u32, drawn: &str) -> String {
+fn positioned_text(x: u32, y: u32, drawn: &str) -> String {
     format!("BT {} {y} Td\n{drawn}ET\n", LEFT + x)
 }
 
 /// Returns each page's content stream, with a footer that has `of` and the page number.
-pub(super) fn pages(strips: &[LayoutBox], of: &str) -> Vec<String> {
+pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String> {
     let (mut pages, mut top) = (PageStreams::default(), 0);
     for strip in strips {
-        if top % ROOM == 0 || top % ROOM + strip.height + strip.frame.keep > ROOM {
+        if top % ROOM == 0 || top % ROOM + strip.height + strip.style.keep_free_below > ROOM {
             top = top.next_multiple_of(ROOM);
-            if let Some(head) = &strip.head {
-                pages.draw(head, top);
+            if let Some(head) = &strip.repeated_header {
+                pages.draw_box(head, top);
                 top += head.height;
             }
         }
-        pages.draw(strip, top);
+        pages.draw_box(strip, top);
         top += strip.height;
     }
     let count = pages.0.len();
     let whole = |(number, page): (usize, String)| {
-        let texts = footer(format!("{of} · page {number} of {count}")).texts;
-        let foot = texts.iter().map(|text| line(text.x, FOOT - text.down, &text.drawn));
+        let texts = layout_footer(format!("{of} · page {number} of {count}")).texts;
+        let foot =
+            texts.iter().map(|text| positioned_text(text.x, FOOT - text.y_offset, &text.operators));
         format!("0.01 0 0 0.01 0 0 cm\n{page}{}", foot.collect::<String>())
     };
     (1..).zip(pages.0).map(whole).collect()
