@@ -111,8 +111,9 @@ fn to_auth_error(error: TokenError) -> AuthError {
 /// chain may read.
 fn read_scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
-    let limited =
-        all.filter_map(|principal| Some((principal, PrincipalReach::of(principal, config)?)));
+    let limited = all.filter_map(|principal| {
+        Some((principal, PrincipalReach::for_principal(principal, config)?))
+    });
     let checked = limited.map(|(principal, reach)| match reach.is_empty() {
         false => Ok(reach),
         true => Err(AuthError::NotAllowed(format!(

@@ -47,7 +47,7 @@ impl UsageKey {
     }
 
     fn is_over(&self, now: i64) -> bool {
-        self.minute <= now - (self.of.steps() + 1) * self.of.step_minutes()
+        self.minute <= now - (self.of.step_count() + 1) * self.of.step_minutes()
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use writ_model::config::Database;
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 use writ_proto::v1::command::Command;
@@ -116,7 +116,7 @@ pub(super) fn plan_steps(
             environment.is_some_and(|spec| spec.databases.contains_key(it.name.as_str()))
         };
         for database in current.databases.iter().filter(|it| !is_listed(it)) {
-            let name = qualified(database.environment.as_str(), database.name.as_str());
+            let name = qualified_name(database.environment.as_str(), database.name.as_str());
             steps.push(Step::remove(
                 format!("database {name}"),
                 command_change(Command::RemoveDatabase(v1::RemoveDatabase { name })),
@@ -174,7 +174,7 @@ fn environment_steps(
         steps.push(Step::set(label, old.map(settings).as_ref(), &settings(&new), change));
     }
     for (database, spec) in &spec.databases {
-        let label = format!("database {}", qualified(name, database));
+        let label = format!("database {}", qualified_name(name, database));
         let new = spec.to_model(name, database).map_err(prefix_error_with(&label))?;
         let old = current
             .databases

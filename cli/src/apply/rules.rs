@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use writ_model::approval::template::TemplateProposal;
 use writ_model::config::{PolicyFile, policy_digest};
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_policy::ReferenceKind as Kind;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
@@ -58,7 +58,7 @@ pub(super) async fn column_tag_steps(
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for (environment, name, spec) in declared_databases(manifest) {
-        let database = qualified(environment, name);
+        let database = qualified_name(environment, name);
         let known = match admin
             .show_classification(v1::ShowClassificationRequest { database: database.clone() })
             .await
@@ -201,7 +201,8 @@ pub(super) async fn template_steps(
             (&proposal.template.name, settings(&(&proposal.template).into(), &proposal.sql));
         let versions = open.extract_if(.., |(_, template, it)| {
             template.name == *name
-                && (it.database == database || qualified(&it.environment, &it.database) == database)
+                && (it.database == database
+                    || qualified_name(&it.environment, &it.database) == database)
         });
         let versions: Vec<_> =
             versions.map(|(_, template, it)| settings(&template, &it.statement_text)).collect();

@@ -3,7 +3,7 @@
 use tokio_postgres::Client;
 use writ_model::config::BEHIND_POOLER;
 use writ_model::config::{LoginKind, is_protected};
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
 use super::Report;
@@ -76,7 +76,7 @@ pub(super) async fn check(
     report.pass_if_no_findings(REACHED, "every edge reaches the databases of its environment");
     let mut is_complete = served.len() == databases.len();
     for (database, edge) in &served {
-        let name = qualified(&database.environment, &database.name);
+        let name = qualified_name(&database.environment, &database.name);
         if let Err(failure) = check_roles(report, settings, database, edge).await {
             is_complete = false;
             let fix = format!("Check that `writ connect {name}` works from this machine.");
@@ -103,7 +103,7 @@ fn serving_edge<'a>(
     nodes: &'a [v1::EdgeStatus],
 ) -> Option<&'a str> {
     let (name, environment) =
-        (qualified(&database.environment, &database.name), &database.environment);
+        (qualified_name(&database.environment, &database.name), &database.environment);
     let edges = || nodes.iter().filter(|it| it.connected && it.environment == *environment);
     if edges().next().is_none() {
         let fix = format!(
@@ -134,7 +134,7 @@ async fn check_roles(
     database: &v1::Database,
     edge: &str,
 ) -> Result<()> {
-    let name = qualified(&database.environment, &database.name);
+    let name = qualified_name(&database.environment, &database.name);
     let session = connect_to_edge(settings, edge, &name).await?;
     check_login_role(report, &session, &name, &database.username).await?;
     for (kind, login) in

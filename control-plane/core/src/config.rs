@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::{EdgeConfig, EnrolledNode};
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_model::{DatabaseKey, DatabaseName, EdgeId, EnvironmentName, PrincipalId};
 
 use crate::databases::classifications::ClassifiedColumns;
@@ -46,8 +46,9 @@ impl ControlState {
         };
         let Some(environment) = environment else {
             for database in self.databases.values() {
-                let name =
-                    qualified(database.environment.as_str(), database.name.as_str()).parse().ok();
+                let name = qualified_name(database.environment.as_str(), database.name.as_str())
+                    .parse()
+                    .ok();
                 if let Some(owner) = config.groups.iter().find(|it| it.as_str() == database.owner) {
                     config.owners.entry(owner.clone()).or_default().extend(name);
                 }

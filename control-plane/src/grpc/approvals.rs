@@ -28,7 +28,7 @@ pub(crate) fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) 
         || request.principal == *id
         || approval.involved.contains(id)
         || state.is_member(id, &request.approver_groups())
-        || request.template.as_ref().is_some_and(|template| template.is_for(actor))
+        || request.template.as_ref().is_some_and(|template| template.is_usable_by(actor))
 }
 
 /// Returns true if `approval` belongs in the lists of `actor`. Until its person has confirmed a

@@ -31,7 +31,7 @@ impl DatabaseVisibility {
         caller: &Caller,
         now: Timestamp,
     ) -> Vec<v1::Database> {
-        let actor = &caller.actor().clone().at(now);
+        let actor = &caller.actor().clone().with_groups_at(now);
         let all = state.databases.values().filter(|it| caller.can_see_environment(&it.environment));
         if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();

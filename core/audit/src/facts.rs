@@ -198,7 +198,8 @@ impl RecordedFacts {
         let uses = |relations: &[RelationFacts]| {
             relations.iter().map(RelationFacts::to_relation_use).collect()
         };
-        let opaque = self.opaque.iter().map(|part| OpaqueReason::named(&part.reason, &part.detail));
+        let opaque =
+            self.opaque.iter().map(|part| OpaqueReason::from_name(&part.reason, &part.detail));
         Some(StatementFacts {
             kinds: self.kinds.iter().copied().collect(),
             statements: self.statements,

@@ -20,8 +20,12 @@ const SURE_PERCENT: u8 = 70;
 /// Uncertain columns are unchanged: `unclassified` columns stay masked, and low-confidence columns
 /// stay screened. Creating a foreign key must not remove either protection.
 pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) {
-    let pairs: Vec<(ColumnRef, ColumnRef)> =
-        catalog.behind().keys.iter().flat_map(|key| key_column_pairs(key, catalog)).collect();
+    let pairs: Vec<(ColumnRef, ColumnRef)> = catalog
+        .implicit_code()
+        .keys
+        .iter()
+        .flat_map(|key| key_column_pairs(key, catalog))
+        .collect();
     let places: HashMap<ColumnRef, usize> =
         findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
     tag_employee_records(findings, &places, catalog);
@@ -55,7 +59,8 @@ fn tag_employee_records(
     let tables = salaries.filter_map(|it| catalog.relation(&it.column.schema, &it.column.relation));
     let employees: HashSet<u32> = tables.map(|it| it.oid).collect();
     let mut is_about_employees = BTreeMap::new();
-    for key in catalog.behind().keys.iter().filter(|it| it.kind == RelationConstraintKind::Foreign)
+    for key in
+        catalog.implicit_code().keys.iter().filter(|it| it.kind == RelationConstraintKind::Foreign)
     {
         *is_about_employees.entry(key.relation).or_insert(true) &=
             employees.contains(&key.referenced);

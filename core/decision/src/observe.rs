@@ -29,7 +29,7 @@ pub(crate) fn apply_observe_mode(
     facts: &StatementFacts,
     decision: Decision,
 ) -> Decision {
-    if !request.policy.subject.actor.principal.is_observed()
+    if !request.policy.subject.actor.principal.is_in_observe_mode()
         || (!facts.opaque.is_empty() && request.masks.hides_data())
         || !facts.defined.code.is_empty()
     {

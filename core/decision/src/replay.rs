@@ -383,7 +383,7 @@ impl RecordedDecision<'_> {
         // An absent mask hides nothing.
         let hides_all_of = |one: &Option<MaskKind>, other: &Option<MaskKind>| match (one, other) {
             (Some(one), Some(other)) => {
-                one.clone().and(other.clone()) == *one || *one == MaskKind::Redact
+                one.clone().combine(other.clone()) == *one || *one == MaskKind::Redact
             }
             (_, other) => other.is_none(),
         };

@@ -20,7 +20,7 @@ pub use writ_model::config::SURE_PERCENT;
 /// results.
 #[must_use]
 pub fn is_conclusive(finding: &ColumnClassification) -> bool {
-    finding.is_sure()
+    finding.is_conclusive()
 }
 
 /// The classification of each known column: a tag, or `None` if it was examined and found harmless.
@@ -48,7 +48,7 @@ impl KnownColumns {
         for entry in detected.chain(found).chain(overrides) {
             let ColumnRef { schema, relation, column } = &entry.column;
             // A marker says nothing about sensitivity, so detection still applies to its column.
-            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_marker) {
+            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_trust_marker) {
                 known.trust_markers.insert(entry.column.clone(), marker);
                 continue;
             }
@@ -531,8 +531,8 @@ mod tests {
             dependences: vec![pair(3, 2), pair(4, 3), pair(5, 1), pair(0, 2)],
             ..ImplicitCode::default()
         };
-        let catalog =
-            Catalog::new(150_000, vec![table("people", &columns)], vec![]).with_behind(behind);
+        let catalog = Catalog::new(150_000, vec![table("people", &columns)], vec![])
+            .with_implicit_code(behind);
         let mut found: Vec<_> = columns
             .iter()
             .map(|(c, _)| classification(c, None, ClassificationSource::Detected))

@@ -52,7 +52,7 @@ impl CatalogSnapshot {
             search_path: search_path.to_vec(),
             relations: catalog.relations().to_vec(),
             functions: catalog.functions().to_vec(),
-            implicit_code: catalog.behind().clone(),
+            implicit_code: catalog.implicit_code().clone(),
         }
     }
 }
@@ -129,7 +129,8 @@ impl SimulatedCatalog {
             functions,
             implicit_code,
         } = snapshot;
-        let catalog = Catalog::new(server_version, relations, functions).with_behind(implicit_code);
+        let catalog =
+            Catalog::new(server_version, relations, functions).with_implicit_code(implicit_code);
         let known = KnownColumns::new(classifications, &[]).extend_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         let default_path =

@@ -171,7 +171,7 @@ impl Catalog {
 
     /// Returns the catalog with its implicit code added.
     #[must_use]
-    pub fn with_behind(self, behind: ImplicitCode) -> Self {
+    pub fn with_implicit_code(self, behind: ImplicitCode) -> Self {
         let mut catalog = Self { behind: ImplicitCodeIndex::new(behind), ..self };
         catalog.behind.may_set_path = catalog.has_trigger_that_sets_path();
         catalog

@@ -163,7 +163,7 @@ impl LoginKind {
 impl Database {
     /// Returns the role and credential of a limited login, if the database has it.
     #[must_use]
-    pub fn limited(&self, kind: LoginKind) -> Option<&LimitedLogin> {
+    pub fn limited_login(&self, kind: LoginKind) -> Option<&LimitedLogin> {
         match kind {
             LoginKind::Main => None,
             LoginKind::Writer => self.writer.as_deref(),
@@ -212,18 +212,18 @@ impl ColumnClassification {
     /// Returns true if the classification is conclusive. Otherwise the column's values are screened
     /// in results.
     #[must_use]
-    pub fn is_sure(&self) -> bool {
+    pub fn is_conclusive(&self) -> bool {
         self.tag.is_some() || self.confidence_percent >= SURE_PERCENT
     }
 
     /// Returns true if an edge treats both classifications alike. The reason and the exact
     /// confidence are ignored.
     #[must_use]
-    pub fn means_the_same(&self, other: &Self) -> bool {
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
         self.column == other.column
             && self.tag == other.tag
             && self.source == other.source
-            && self.is_sure() == other.is_sure()
+            && self.is_conclusive() == other.is_conclusive()
     }
 }
 
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_carries_the_person_behind_it() {
+    fn an_agents_actor_includes_the_user_it_acts_for() {
         let config =
             config(vec![principal("agent:a", Some("user:dana")), principal("user:dana", None)]);
         let actor = config.actor(&"agent:a".parse().expect("id")).expect("actor");
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn loops_and_orphans_are_refused() {
+    fn cyclic_delegation_chains_and_agents_without_a_user_are_rejected() {
         let config = config(vec![
             principal("agent:a", Some("agent:b")),
             principal("agent:b", Some("agent:a")),

@@ -15,7 +15,7 @@ const SCHEME: &str = "vault:";
 const STATIC_ROLES: &str = "static-creds";
 
 /// Returns the part of a Vault path between the mount and the secret's name, if it is a supported one.
-fn endpoint(path: &str) -> Option<&str> {
+fn vault_endpoint(path: &str) -> Option<&str> {
     path.rsplit_once('/')?.0.split('/').skip(1).find(|it| ["data", STATIC_ROLES].contains(it))
 }
 
@@ -38,7 +38,7 @@ impl VaultRef {
     /// Returns true for a static role of the database secrets engine.
     #[must_use]
     pub fn is_static_role(&self) -> bool {
-        endpoint(&self.path) == Some(STATIC_ROLES)
+        vault_endpoint(&self.path) == Some(STATIC_ROLES)
     }
 
     /// The secret's field, such as `password`.
@@ -63,7 +63,7 @@ impl FromStr for VaultRef {
             )
         };
         let rest = text.strip_prefix(SCHEME).unwrap_or(text);
-        let of_role = (endpoint(rest) == Some(STATIC_ROLES)).then_some((rest, "password"));
+        let of_role = (vault_endpoint(rest) == Some(STATIC_ROLES)).then_some((rest, "password"));
         let (path, field) =
             rest.split_once('#').or(of_role).ok_or_else(|| wrong("names no field"))?;
         if text.len() > VAULT_REF_BYTES_MAX {
@@ -75,7 +75,7 @@ impl FromStr for VaultRef {
         if !path.chars().all(plain) || !path.split('/').all(part) {
             return Err(wrong("has an invalid path (only letters, digits and -_./ are allowed)"));
         }
-        if endpoint(path).is_none() {
+        if vault_endpoint(path).is_none() {
             return Err(wrong("is not the path of a KV version 2 secret or of a static role"));
         }
         if field.is_empty() {
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_are_read_as_people_write_them() {
+    fn vault_references_parse_into_path_and_field_with_an_optional_prefix() {
         for text in ["secret/data/shop#password", "vault:secret/data/shop#password"] {
             let read: VaultRef = text.parse().expect(text);
             assert_eq!((read.path(), read.field()), ("secret/data/shop", "password"));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reference_is_refused() {
+    fn malformed_vault_references_are_rejected() {
         for wrong in [
             "",
             "secret/data/shop",

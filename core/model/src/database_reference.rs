@@ -14,7 +14,7 @@ pub enum ReferenceError {
 
 /// Returns `ENVIRONMENT/NAME`.
 #[must_use]
-pub fn qualified(environment: &str, name: &str) -> String {
+pub fn qualified_name(environment: &str, name: &str) -> String {
     format!("{environment}/{name}")
 }
 
@@ -32,7 +32,7 @@ pub fn resolve<T>(
     let mut found: Vec<T> = candidates.into_iter().filter(matches).collect();
     if found.len() > 1 {
         let choices =
-            found.iter().map(&names).map(|(environment, name)| qualified(environment, name));
+            found.iter().map(&names).map(|(environment, name)| qualified_name(environment, name));
         return Err(ReferenceError::Ambiguous(reference.to_owned(), choices.collect()));
     }
     found.pop().ok_or_else(|| ReferenceError::Unknown(reference.to_owned()))
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_name_needs_its_environment() {
+    fn a_database_name_used_in_two_environments_must_be_qualified() {
         let all = [("prod", "acme"), ("staging", "acme"), ("prod", "shop")];
         let find = |reference| resolve(reference, all, |it| *it).map_err(|it| it.to_string());
         assert_eq!(find("shop"), Ok(("prod", "shop")));

@@ -115,7 +115,7 @@ impl StatementKind {
     /// Returns true if this kind of statement changes data or definitions. Such statements are
     /// audited strictly by default (E6).
     #[must_use]
-    pub fn changes(self) -> bool {
+    pub fn is_modifying(self) -> bool {
         !matches!(
             self,
             Self::Select
@@ -179,7 +179,7 @@ macro_rules! names_of_reasons {
 
             /// Returns the reason with this name, or `None` if this version does not know the name.
             #[must_use]
-            pub fn named(name: &str, detail: &str) -> Option<Self> {
+            pub fn from_name(name: &str, detail: &str) -> Option<Self> {
                 match name {
                     $( $name => Some(Self::$variant(detail.to_owned())), )*
                     // Earlier versions ran DO blocks from approved files.
@@ -414,7 +414,7 @@ impl StatementFacts {
     /// Returns true if the query may change rows, definitions or the server.
     #[must_use]
     pub fn may_write(&self) -> bool {
-        self.kinds.iter().any(|kind| kind.changes()) || !self.writes.is_empty()
+        self.kinds.iter().any(|kind| kind.is_modifying()) || !self.writes.is_empty()
     }
 
     /// Returns true if the query can signal or block other sessions: it notifies, locks a table, or
@@ -470,7 +470,7 @@ impl StatementFacts {
     /// Returns true if the query may run user-defined functions, directly or through operators,
     /// casts or relations. The server resolves those functions, and the names in them, at run time.
     #[must_use]
-    pub fn runs_users_code(&self) -> bool {
+    pub fn may_run_user_code(&self) -> bool {
         let of_server = |name: &String| name.starts_with("pg_catalog.");
         !self.functions.iter().all(of_server) || !self.opaque.is_empty()
     }
@@ -478,7 +478,7 @@ impl StatementFacts {
     /// Returns true if the query only reads and calls no function, and so leaves the session
     /// unchanged.
     #[must_use]
-    pub fn leaves_nothing(&self) -> bool {
+    pub fn leaves_no_session_state(&self) -> bool {
         self.session.is_empty()
             && self.functions.is_empty()
             && self.opaque.is_empty()
@@ -494,7 +494,7 @@ impl StatementFacts {
     /// Returns true if the query may change objects on which other sessions' statements were
     /// decided. Creating a table or an index does not.
     #[must_use]
-    pub fn redefines(&self) -> bool {
+    pub fn may_redefine_objects(&self) -> bool {
         let is_new = |kind: &StatementKind| {
             !matches!(kind, StatementKind::Alter | StatementKind::Drop | StatementKind::AlterNew)
         };
@@ -520,14 +520,14 @@ impl StatementFacts {
 
     /// Returns true if the query creates or drops named prepared statements.
     #[must_use]
-    pub fn names_statements(&self) -> bool {
+    pub fn changes_prepared_names(&self) -> bool {
         !self.prepares.is_empty() || !self.deallocates.is_empty()
     }
 
     /// Returns true if any part changes data or definitions, or is opaque. Such queries are audited
     /// strictly by default (E6).
     #[must_use]
-    pub fn is_strict(&self) -> bool {
-        !self.opaque.is_empty() || self.kinds.iter().any(|k| k.changes())
+    pub fn needs_strict_audit(&self) -> bool {
+        !self.opaque.is_empty() || self.kinds.iter().any(|k| k.is_modifying())
     }
 }

@@ -25,7 +25,7 @@ pub enum IdError {
     NoKind(String),
 }
 
-fn check(text: &str) -> Result<(), IdError> {
+fn validate_identifier(text: &str) -> Result<(), IdError> {
     if text.is_empty() {
         return Err(IdError::Empty);
     }
@@ -54,7 +54,7 @@ macro_rules! text_id {
         impl FromStr for $name {
             type Err = IdError;
             fn from_str(text: &str) -> Result<Self, IdError> {
-                check(text)?;
+                validate_identifier(text)?;
                 Ok(Self(text.to_owned()))
             }
         }
@@ -62,7 +62,7 @@ macro_rules! text_id {
         impl TryFrom<String> for $name {
             type Error = IdError;
             fn try_from(text: String) -> Result<Self, IdError> {
-                check(&text)?;
+                validate_identifier(&text)?;
                 Ok(Self(text))
             }
         }
@@ -107,7 +107,7 @@ text_id!(
 impl DatabaseKey {
     /// Returns the key of a database whose name no other environment had.
     #[must_use]
-    pub fn of_first(name: &DatabaseName) -> Self {
+    pub fn from_unique_name(name: &DatabaseName) -> Self {
         Self(name.0.clone())
     }
 }
@@ -155,7 +155,7 @@ text_id!(
 
 impl DelegationId {
     /// Returns this id with a suffix of identifier characters, as the name of a budget.
-    pub(crate) fn rule(&self, suffix: &[&str]) -> RuleId {
+    pub(crate) fn budget_rule_id(&self, suffix: &[&str]) -> RuleId {
         RuleId(self.0.clone() + &suffix.concat())
     }
 }
@@ -224,7 +224,7 @@ pub struct PrincipalId {
 impl PrincipalId {
     /// Builds an ID from its parts. Fails if `name` is not a valid identifier.
     pub fn new(kind: PrincipalKind, name: &str) -> Result<Self, IdError> {
-        check(name)?;
+        validate_identifier(name)?;
         Ok(Self { kind, name: name.to_owned() })
     }
 
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_have_bounds() {
+    fn identifiers_reject_empty_overlong_and_newline_input() {
         assert_eq!("".parse::<GroupName>(), Err(IdError::Empty));
         let long = "x".repeat(IDENTIFIER_BYTES_MAX + 1);
         assert_eq!(long.parse::<GroupName>(), Err(IdError::TooLong(IDENTIFIER_BYTES_MAX + 1)));

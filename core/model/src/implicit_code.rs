@@ -240,7 +240,7 @@ pub(crate) struct ImplicitCodeIndex {
     pub(crate) may_set_path: bool,
 }
 
-fn grouped<K: std::hash::Hash + Eq>(keys: impl Iterator<Item = K>) -> HashMap<K, Vec<usize>> {
+fn index_by_key<K: std::hash::Hash + Eq>(keys: impl Iterator<Item = K>) -> HashMap<K, Vec<usize>> {
     let mut found: HashMap<K, Vec<usize>> = HashMap::new();
     for (at, key) in keys.enumerate() {
         found.entry(key).or_default().push(at);
@@ -248,7 +248,7 @@ fn grouped<K: std::hash::Hash + Eq>(keys: impl Iterator<Item = K>) -> HashMap<K,
     found
 }
 
-fn at<'a, T, K: std::hash::Hash + Eq>(
+fn lookup_indexed<'a, T, K: std::hash::Hash + Eq>(
     all: &'a [T],
     index: &'a HashMap<K, Vec<usize>>,
     key: &K,
@@ -258,7 +258,7 @@ fn at<'a, T, K: std::hash::Hash + Eq>(
 
 /// Returns true if a function's body may change the search path: it names that setting, or a setting whose
 /// name is not one plain literal.
-fn may_set_path(body: &str) -> bool {
+fn may_set_search_path(body: &str) -> bool {
     let body: String = body.to_ascii_lowercase().split_whitespace().collect();
     let is_literal = |rest: &str| {
         let name = rest.strip_prefix("('").and_then(|rest| rest.split_once('\''));
@@ -283,9 +283,9 @@ impl ImplicitCodeIndex {
         }
         Self {
             bodies: all.functions.iter().enumerate().map(|(at, f)| (f.oid, at)).collect(),
-            operators: grouped(all.operators.iter().map(|o| o.name.clone())),
-            hooks: grouped(all.hooks.iter().map(|h| h.relation)),
-            dependences: grouped(all.dependences.iter().map(|d| d.relation)),
+            operators: index_by_key(all.operators.iter().map(|o| o.name.clone())),
+            hooks: index_by_key(all.hooks.iter().map(|h| h.relation)),
+            dependences: index_by_key(all.dependences.iter().map(|d| d.relation)),
             keys,
             known: true,
             may_set_path: false,
@@ -299,12 +299,12 @@ impl crate::Catalog {
     /// Returns true if a trigger or an event trigger may change the search path, also through the functions that it
     /// names. The edge notices every other call of such a function.
     pub(crate) fn has_trigger_that_sets_path(&self) -> bool {
-        let mut others: Vec<&FunctionBody> = self.behind().functions.iter().collect();
+        let mut others: Vec<&FunctionBody> = self.implicit_code().functions.iter().collect();
         let has = |function: &FunctionBody, test: &dyn Fn(&str) -> bool| {
             function.body.as_deref().is_some_and(test)
         };
         let mut setters: Vec<&FunctionBody> =
-            others.extract_if(.., |it| has(it, &may_set_path)).collect();
+            others.extract_if(.., |it| has(it, &may_set_search_path)).collect();
         while !setters.is_empty() {
             if setters
                 .iter()
@@ -332,19 +332,19 @@ impl crate::Catalog {
 
     /// Returns true if the snapshot includes implicit code.
     #[must_use]
-    pub fn knows_behind(&self) -> bool {
+    pub fn knows_implicit_code(&self) -> bool {
         self.behind.known
     }
 
     /// Returns all implicit code and constraints.
     #[must_use]
-    pub fn behind(&self) -> &ImplicitCode {
+    pub fn implicit_code(&self) -> &ImplicitCode {
         &self.behind.all
     }
 
     /// Returns the body of a user-defined function.
     #[must_use]
-    pub fn body(&self, function: u32) -> Option<&FunctionBody> {
+    pub fn function_body(&self, function: u32) -> Option<&FunctionBody> {
         self.behind.all.functions.get(*self.behind.bodies.get(&function)?)
     }
 
@@ -356,16 +356,16 @@ impl crate::Catalog {
 
     /// Returns the functions that run implicitly when a relation is used.
     pub fn hooks(&self, relation: u32) -> impl Iterator<Item = &RelationHook> {
-        at(&self.behind.all.hooks, &self.behind.hooks, &relation)
+        lookup_indexed(&self.behind.all.hooks, &self.behind.hooks, &relation)
     }
 
     /// Returns the columns that a relation's generated columns and row security policies read.
-    pub fn dependences(&self, relation: u32) -> impl Iterator<Item = &ColumnDependency> {
-        at(&self.behind.all.dependences, &self.behind.dependences, &relation)
+    pub fn column_dependencies(&self, relation: u32) -> impl Iterator<Item = &ColumnDependency> {
+        lookup_indexed(&self.behind.all.dependences, &self.behind.dependences, &relation)
     }
 
     /// Returns a relation's constraints and the foreign keys that reference it.
-    pub fn keys(&self, relation: u32) -> impl Iterator<Item = &RelationConstraint> {
-        at(&self.behind.all.keys, &self.behind.keys, &relation)
+    pub fn constraints(&self, relation: u32) -> impl Iterator<Item = &RelationConstraint> {
+        lookup_indexed(&self.behind.all.keys, &self.behind.keys, &relation)
     }
 }

@@ -50,14 +50,20 @@ impl LabelMode {
     /// Returns the label of a connection for `principal`, or `None` if labels are disabled. Pass
     /// `session` only if the connection is not shared.
     #[must_use]
-    pub fn of(self, principal: &PrincipalId, session: Option<&SessionId>) -> Option<LabelText> {
+    pub fn label_for(
+        self,
+        principal: &PrincipalId,
+        session: Option<&SessionId>,
+    ) -> Option<LabelText> {
         let session = match self {
             Self::None => return None,
             Self::Principal => String::new(),
-            Self::Session => session.map(|s| format!(" {}", clean(s.as_str()))).unwrap_or_default(),
+            Self::Session => {
+                session.map(|s| format!(" {}", replace_unprintable(s.as_str()))).unwrap_or_default()
+            }
         };
         let room = APPLICATION_NAME_BYTES_MAX.saturating_sub(PREFIX.len() + session.len());
-        let mut who = clean(&principal.to_string());
+        let mut who = replace_unprintable(&principal.to_string());
         if who.len() > room {
             who.truncate(room.saturating_sub(1));
             who.push(CUT);
@@ -92,11 +98,11 @@ pub struct LabelText(String);
 impl LabelText {
     /// Returns the full `application_name` for a client whose own application name is `client`.
     #[must_use]
-    pub fn with(&self, client: &str) -> String {
+    pub fn application_name(&self, client: &str) -> String {
         let mut name = self.0.clone();
         if !client.is_empty() {
             name.push(' ');
-            name.push_str(&clean(client));
+            name.push_str(&replace_unprintable(client));
         }
         name.truncate(APPLICATION_NAME_BYTES_MAX);
         name.truncate(name.trim_end().len());
@@ -107,15 +113,15 @@ impl LabelText {
 /// Sanitizes a client's application name. Bytes that are not printable ASCII become `?`, as in
 /// PostgreSQL before version 16, and the name is truncated to the server's limit.
 #[must_use]
-pub fn client_name(given: &str) -> String {
-    let mut name = clean(given);
+pub fn sanitize_client_name(given: &str) -> String {
+    let mut name = replace_unprintable(given);
     name.truncate(APPLICATION_NAME_BYTES_MAX);
     name
 }
 
 /// Replaces each byte that is not printable ASCII with `?`, so that the result can be truncated at
 /// any byte.
-fn clean(text: &str) -> String {
+fn replace_unprintable(text: &str) -> String {
     text.bytes().map(|byte| if matches!(byte, 32..=126) { char::from(byte) } else { '?' }).collect()
 }
 
@@ -134,22 +140,25 @@ mod tests {
     #[test]
     fn a_label_names_the_principal_and_its_own_session() {
         let alice = id("user:alice@corp");
-        assert_eq!(LabelMode::None.of(&alice, Some(&session())), None);
-        let label = LabelMode::Principal.of(&alice, Some(&session())).expect("a label");
-        assert_eq!(label.with("psql"), "writ:user:alice@corp psql");
-        assert_eq!(label.with(""), "writ:user:alice@corp");
-        let label = LabelMode::Session.of(&alice, Some(&session())).expect("a label");
-        assert_eq!(label.with("psql"), "writ:user:alice@corp s-01jdabcdefghjkmnpqrstvwxyz psql");
+        assert_eq!(LabelMode::None.label_for(&alice, Some(&session())), None);
+        let label = LabelMode::Principal.label_for(&alice, Some(&session())).expect("a label");
+        assert_eq!(label.application_name("psql"), "writ:user:alice@corp psql");
+        assert_eq!(label.application_name(""), "writ:user:alice@corp");
+        let label = LabelMode::Session.label_for(&alice, Some(&session())).expect("a label");
+        assert_eq!(
+            label.application_name("psql"),
+            "writ:user:alice@corp s-01jdabcdefghjkmnpqrstvwxyz psql"
+        );
         // A connection that sessions share is of none of them.
-        let label = LabelMode::Session.of(&alice, None).expect("a label");
-        assert_eq!(label.with("psql"), "writ:user:alice@corp psql");
+        let label = LabelMode::Session.label_for(&alice, None).expect("a label");
+        assert_eq!(label.application_name("psql"), "writ:user:alice@corp psql");
     }
 
     #[test]
-    fn a_label_has_room_for_the_session_and_never_more_than_the_server_keeps() {
+    fn labels_are_truncated_to_the_server_limit_and_keep_the_session_id() {
         let long = id(&format!("user:{}", "a".repeat(100)));
-        let label = LabelMode::Session.of(&long, Some(&session())).expect("a label");
-        let name = label.with("psql");
+        let label = LabelMode::Session.label_for(&long, Some(&session())).expect("a label");
+        let name = label.application_name("psql");
         assert_eq!(name.len(), APPLICATION_NAME_BYTES_MAX);
         assert!(name.ends_with("aa~ s-01jdabcdefghjkmnpqrstvwxyz"), "{name}");
         for client in
@@ -161,7 +170,10 @@ mod tests {
                 "service:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
             ] {
                 for label in [LabelMode::Principal, LabelMode::Session] {
-                    let name = label.of(&id(who), Some(&session())).expect("a label").with(client);
+                    let name = label
+                        .label_for(&id(who), Some(&session()))
+                        .expect("a label")
+                        .application_name(client);
                     assert!(name.len() <= APPLICATION_NAME_BYTES_MAX, "{name}");
                     assert!(name.starts_with("writ:"), "{name}");
                 }
@@ -170,16 +182,16 @@ mod tests {
     }
 
     #[test]
-    fn names_are_what_every_server_shows_alike() {
-        assert_eq!(client_name("psql"), "psql");
-        assert_eq!(client_name("é\nx"), "???x");
-        assert_eq!(client_name(&"x".repeat(64)).len(), 63);
-        let label = LabelMode::Principal.of(&id("user:zoë"), None).expect("a label");
-        assert_eq!(label.with("ü"), "writ:user:zo?? ??");
+    fn application_names_are_sanitized_to_63_printable_ascii_bytes() {
+        assert_eq!(sanitize_client_name("psql"), "psql");
+        assert_eq!(sanitize_client_name("é\nx"), "???x");
+        assert_eq!(sanitize_client_name(&"x".repeat(64)).len(), 63);
+        let label = LabelMode::Principal.label_for(&id("user:zoë"), None).expect("a label");
+        assert_eq!(label.application_name("ü"), "writ:user:zo?? ??");
     }
 
     #[test]
-    fn words_are_read_and_written_alike() {
+    fn label_modes_round_trip_through_their_names() {
         for label in LabelMode::ALL {
             assert_eq!(label.as_str().parse(), Ok(label));
         }

@@ -68,7 +68,7 @@ impl UsageCounter {
 
     /// Returns the number of steps in the window, excluding the current one.
     #[must_use]
-    pub fn steps(&self) -> i64 {
+    pub fn step_count(&self) -> i64 {
         match self {
             Self::Bits => 60,
             Self::Budget { span: BudgetWindow::Hour, .. } => 12,
@@ -121,7 +121,7 @@ pub struct Limits {
 impl Limits {
     /// Returns true if no limit is set.
     #[must_use]
-    pub fn is_none(&self) -> bool {
+    pub fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
 
@@ -133,12 +133,12 @@ impl Limits {
 
     /// Merges `other` into `self`, keeping the smaller of each limit.
     pub fn tighten(&mut self, other: &Self) {
-        self.rows_max = smaller(self.rows_max, other.rows_max);
-        self.bytes_max = smaller(self.bytes_max, other.bytes_max);
-        self.rows_affected_max = smaller(self.rows_affected_max, other.rows_affected_max);
+        self.rows_max = min_limit(self.rows_max, other.rows_max);
+        self.bytes_max = min_limit(self.bytes_max, other.bytes_max);
+        self.rows_affected_max = min_limit(self.rows_affected_max, other.rows_affected_max);
         self.read_only |= other.read_only;
         other.budgets.iter().for_each(|budget| self.add_budget(budget.clone()));
-        other.bits.iter().for_each(|bits| self.tighten_bits(bits.clone()));
+        other.bits.iter().for_each(|bits| self.tighten_leak_limit(bits.clone()));
     }
 
     /// Adds a rule's budget. Budgets are per rule, so one never replaces another.
@@ -149,7 +149,7 @@ impl Limits {
     }
 
     /// Adds a principal's cap on revealed bits, keeping the smaller one if it already has one.
-    pub fn tighten_bits(&mut self, other: LeakLimit) {
+    pub fn tighten_leak_limit(&mut self, other: LeakLimit) {
         match self.bits.iter_mut().find(|known| known.principal == other.principal) {
             Some(known) => known.bits_max = known.bits_max.min(other.bits_max),
             None => self.bits.push(other),
@@ -157,7 +157,7 @@ impl Limits {
     }
 }
 
-fn smaller(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+fn min_limit(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (one, other) => one.or(other),
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smallest_limit_holds_and_none_is_no_limit() {
+    fn tightening_keeps_the_smallest_limit_and_one_budget_per_rule() {
         let budget = |rule: &str, rows: u64| Budget {
             principal: "user:dana".parse().expect("id"),
             rule: rule.parse().expect("id"),
@@ -197,6 +197,6 @@ mod tests {
         assert_eq!(limits.rows_affected_max, None);
         assert_eq!(limits.budgets, [budget("a", 5), budget("b", 2)], "each rule has its own");
         assert_eq!(limits.bits, [bits("user:dana", 5), bits("agent:a", 2)]);
-        assert!(limits.counts_rows() && !limits.is_none() && Limits::default().is_none());
+        assert!(limits.counts_rows() && !limits.is_unlimited() && Limits::default().is_unlimited());
     }
 }

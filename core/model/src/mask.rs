@@ -56,7 +56,7 @@ impl ColumnMasks {
 
     /// Sets whether the principal may compare its own values with the column's real values rather
     /// than the masked ones.
-    pub fn let_match(&mut self, column: ColumnRef, may: bool) {
+    pub fn set_may_match(&mut self, column: ColumnRef, may: bool) {
         if may {
             self.matched.insert(column);
         } else {
@@ -64,7 +64,7 @@ impl ColumnMasks {
         }
     }
 
-    /// Returns true if [`Self::let_match`] enabled matching on the column.
+    /// Returns true if [`Self::set_may_match`] enabled matching on the column.
     #[must_use]
     pub fn may_match(&self, column: &ColumnRef) -> bool {
         self.matched.contains(column)
@@ -72,12 +72,12 @@ impl ColumnMasks {
 
     /// Returns true if matching is enabled on any column.
     #[must_use]
-    pub fn matches_any(&self) -> bool {
+    pub fn may_match_any(&self) -> bool {
         !self.matched.is_empty()
     }
 
     /// Sets whether a statement may filter, join, group or aggregate on the column's constant mask.
-    pub fn let_compute(&mut self, column: &ColumnRef, may: bool) {
+    pub fn set_may_compute(&mut self, column: &ColumnRef, may: bool) {
         if may {
             self.computable.insert(column.clone());
         } else {
@@ -85,7 +85,7 @@ impl ColumnMasks {
         }
     }
 
-    /// Returns true if [`Self::let_compute`] enabled computing on the column.
+    /// Returns true if [`Self::set_may_compute`] enabled computing on the column.
     #[must_use]
     pub fn may_compute(&self, column: &ColumnRef) -> bool {
         self.computable.contains(column)
@@ -93,13 +93,13 @@ impl ColumnMasks {
 
     /// Hides server activity statistics, because the cost of a write can reveal the values that it
     /// replaced (E3).
-    pub fn hide_work(&mut self) {
+    pub fn hide_activity_stats(&mut self) {
         self.hides_work = true;
     }
 
-    /// Returns true if [`Self::hide_work`] was called.
+    /// Returns true if [`Self::hide_activity_stats`] was called.
     #[must_use]
-    pub fn hides_work(&self) -> bool {
+    pub fn hides_activity_stats(&self) -> bool {
         self.hides_work
     }
 
@@ -126,7 +126,7 @@ impl ColumnMasks {
     /// write were rolled back. This counts the masked columns that the write replaces, and is at
     /// least 1 if a constraint could reveal a masked value.
     #[must_use]
-    pub fn guesses(&self, facts: &StatementFacts) -> u32 {
+    pub fn guesses_per_row(&self, facts: &StatementFacts) -> u32 {
         use StatementKind as K;
         if self.is_empty() || facts.writes.is_empty() {
             return 0;

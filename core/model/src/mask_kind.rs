@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of characters that `partial` shows at each end.
+/// The maximum number of characters that `parse_partial_mask` shows at each end.
 const SHOWN_CHARACTERS_MAX: u8 = 32;
 /// The minimum length of a `hash`, in hexadecimal characters. Shorter hashes would collide in
 /// joins.
@@ -19,9 +19,9 @@ const HASH_CHARACTERS_DEFAULT: u8 = 32;
 const NOISE_PERCENT_MAX: u8 = 100;
 /// The maximum `shift`, in days.
 const SHIFT_DAYS_MAX: u16 = 3_660;
-/// The maximum number of paths in a `json` mask.
+/// The maximum number of paths in a `parse_json_mask` mask.
 const JSON_PATHS_MAX: usize = 16;
-/// The maximum number of keys in one path of a `json` mask.
+/// The maximum number of keys in one path of a `parse_json_mask` mask.
 const JSON_DEPTH_MAX: usize = 8;
 
 /// A masking method. Every method preserves the column's type and leaves NULL as NULL. A method
@@ -62,7 +62,7 @@ pub enum MaskKind {
     },
 }
 
-/// The part of a string that a `partial` mask leaves visible.
+/// The part of a string that a `parse_partial_mask` mask leaves visible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VisiblePart {
@@ -77,7 +77,7 @@ pub enum VisiblePart {
     Domain,
 }
 
-/// The size of the ranges of a `bucket` mask.
+/// The size of the ranges of a `parse_bucket_size` mask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BucketSize {
@@ -114,7 +114,7 @@ impl MaskKind {
     /// Returns a mask that hides everything that either mask hides. Different methods reveal
     /// different information, so their combination reveals nothing.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn combine(self, other: Self) -> Self {
         match (self, other) {
             (Self::Null, _) | (_, Self::Null) => Self::Null,
             (one, two) if one == two => one,
@@ -171,25 +171,29 @@ impl FromStr for MaskKind {
             ("redact", None) => Ok(Self::Redact),
             ("null", None) => Ok(Self::Null),
             ("token", None) => Ok(Self::Token),
-            ("partial", inside) => partial(inside.unwrap_or_default()),
+            ("partial", inside) => parse_partial_mask(inside.unwrap_or_default()),
             ("hash", None) => Ok(Self::Hash { characters: HASH_CHARACTERS_DEFAULT }),
             ("hash", Some(inside)) => {
                 let range = (HASH_CHARACTERS_MIN, HASH_CHARACTERS_MAX);
-                Ok(Self::Hash { characters: number("hash", inside, range, "characters")? })
+                Ok(Self::Hash {
+                    characters: parse_bounded_number("hash", inside, range, "characters")?,
+                })
             }
-            ("bucket", inside) => bucket(inside.unwrap_or_default()).map(Self::Bucket),
+            ("bucket", inside) => parse_bucket_size(inside.unwrap_or_default()).map(Self::Bucket),
             ("noise", inside) => {
                 let range = (1, NOISE_PERCENT_MAX);
-                let percent = number("noise", inside.unwrap_or_default(), range, "percent")?;
+                let percent =
+                    parse_bounded_number("noise", inside.unwrap_or_default(), range, "percent")?;
                 Ok(Self::Noise { percent })
             }
             ("shift", inside) => {
                 let range = (1, SHIFT_DAYS_MAX);
-                let days = number("shift", inside.unwrap_or_default(), range, "days")?;
+                let days =
+                    parse_bounded_number("shift", inside.unwrap_or_default(), range, "days")?;
                 Ok(Self::Shift { days })
             }
             ("json", None) => Ok(Self::Json { paths: BTreeSet::new() }),
-            ("json", Some(inside)) => json(inside),
+            ("json", Some(inside)) => parse_json_mask(inside),
             ("redact" | "null" | "token", Some(inside)) => Err(MaskKindError::Parameters {
                 kind: if name == "token" { "token" } else { "this mask" },
                 parameters: inside.to_owned(),
@@ -200,7 +204,7 @@ impl FromStr for MaskKind {
     }
 }
 
-fn number<N: FromStr + PartialOrd + Copy + fmt::Display>(
+fn parse_bounded_number<N: FromStr + PartialOrd + Copy + fmt::Display>(
     kind: &'static str,
     inside: &str,
     (min, max): (N, N),
@@ -214,7 +218,7 @@ fn number<N: FromStr + PartialOrd + Copy + fmt::Display>(
     })
 }
 
-fn partial(inside: &str) -> Result<MaskKind, MaskKindError> {
+fn parse_partial_mask(inside: &str) -> Result<MaskKind, MaskKindError> {
     if inside.trim() == "domain" {
         return Ok(MaskKind::Partial(VisiblePart::Domain));
     }
@@ -232,7 +236,7 @@ fn partial(inside: &str) -> Result<MaskKind, MaskKindError> {
     })
 }
 
-fn bucket(inside: &str) -> Result<BucketSize, MaskKindError> {
+fn parse_bucket_size(inside: &str) -> Result<BucketSize, MaskKindError> {
     Ok(match inside.trim() {
         "week" => BucketSize::Week,
         "month" => BucketSize::Month,
@@ -255,7 +259,7 @@ fn bucket(inside: &str) -> Result<BucketSize, MaskKindError> {
     })
 }
 
-fn json(inside: &str) -> Result<MaskKind, MaskKindError> {
+fn parse_json_mask(inside: &str) -> Result<MaskKind, MaskKindError> {
     let name = |n: &str| {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
         (!n.is_empty() && n.bytes().all(plain)).then(|| n.to_owned())
@@ -282,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_as_policies_write_them() {
+    fn mask_kinds_parse_from_policy_syntax() {
         let ends = |first, last| MaskKind::Partial(VisiblePart::Ends { first, last });
         let paths = |p: &[&[&str]]| MaskKind::Json {
             paths: p.iter().map(|p| p.iter().map(|n| (*n).to_owned()).collect()).collect(),
@@ -308,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_kind_is_refused_with_what_to_write() {
+    fn invalid_mask_kinds_are_rejected_with_a_syntax_hint() {
         let deep = format!("json({})", ["a"; JSON_DEPTH_MAX + 1].join("."));
         for text in [
             "",
@@ -344,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn two_kinds_together_show_what_neither_hides() {
+    fn combining_different_mask_kinds_gives_redact_or_null() {
         let kind = |text: &str| text.parse::<MaskKind>().expect("a kind");
         for (one, two, both) in [
             ("hash", "hash", "hash"),
@@ -353,8 +357,8 @@ mod tests {
             ("partial(0,4)", "partial(4,0)", "redact"),
             ("partial(0,4)", "partial(0,2)", "redact"),
         ] {
-            assert_eq!(kind(one).and(kind(two)), kind(both), "{one} {two}");
-            assert_eq!(kind(two).and(kind(one)), kind(both), "{two} {one}");
+            assert_eq!(kind(one).combine(kind(two)), kind(both), "{one} {two}");
+            assert_eq!(kind(two).combine(kind(one)), kind(both), "{two} {one}");
         }
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_are_one_text() {
+    fn a_digest_list_round_trips_as_one_hex_string() {
         let digests = DigestList(vec![[0xa7; 32], [1; 32]]);
         let text = serde_json::to_string(&digests).expect("a text");
         assert_eq!(text.len(), 2 * 64 + 2);

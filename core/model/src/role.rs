@@ -111,7 +111,7 @@ pub enum RoleAssignment<'a> {
 /// match wins. An agent without a rule of its own inherits the rule of the principal that it acts
 /// for.
 #[must_use]
-pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<'a> {
+pub fn resolve_role<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<'a> {
     if rules.is_empty() {
         return RoleAssignment::Login;
     }
@@ -134,7 +134,7 @@ pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<'a> {
 mod tests {
     use super::*;
 
-    fn rules(of: &[&str]) -> Vec<RoleRule> {
+    fn parse_rules(of: &[&str]) -> Vec<RoleRule> {
         of.iter().map(|text| text.parse().expect("a rule")).collect()
     }
 
@@ -156,9 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_rule_counts() {
-        let rules =
-            rules(&["group:analysts=analyst", "group:dba=admin", "user:ada=ada_own", "*=app"]);
+    fn the_most_specific_role_rule_wins_and_agents_inherit_their_users_role() {
+        let rules = parse_rules(&[
+            "group:analysts=analyst",
+            "group:dba=admin",
+            "user:ada=ada_own",
+            "*=app",
+        ]);
         for (who, expected) in [
             (actor("user:ada", &["analysts"], &[]), "ada_own"),
             (actor("user:bob", &["dba", "analysts"], &[]), "analyst"),
@@ -169,20 +173,23 @@ mod tests {
             (actor("agent:a", &["analysts"], &[("user:ada", &[])]), "analyst"),
             (actor("agent:a", &[], &[("agent:b", &[]), ("user:eve", &["dba"])]), "admin"),
         ] {
-            assert_eq!(acts_as(&rules, &who), RoleAssignment::Role(expected), "{who:?}");
+            assert_eq!(resolve_role(&rules, &who), RoleAssignment::Role(expected), "{who:?}");
         }
     }
 
     #[test]
-    fn nobody_acts_as_the_login_role_where_there_are_rules() {
+    fn an_unmatched_actor_gets_the_login_role_only_if_there_are_no_role_rules() {
         let ada = actor("user:ada", &[], &[]);
-        assert_eq!(acts_as(&[], &ada), RoleAssignment::Login);
-        assert_eq!(acts_as(&rules(&["user:bob=x"]), &ada), RoleAssignment::Nobody);
-        assert_eq!(acts_as(&rules(&["user:bob=x", "*=y"]), &ada), RoleAssignment::Role("y"));
+        assert_eq!(resolve_role(&[], &ada), RoleAssignment::Login);
+        assert_eq!(resolve_role(&parse_rules(&["user:bob=x"]), &ada), RoleAssignment::Nobody);
+        assert_eq!(
+            resolve_role(&parse_rules(&["user:bob=x", "*=y"]), &ada),
+            RoleAssignment::Role("y")
+        );
     }
 
     #[test]
-    fn rules_are_read_and_written_alike() {
+    fn role_rules_round_trip_as_text_and_invalid_ones_are_rejected() {
         for text in ["user:ada=a role", "group:dba=x=y", "*=app", "agent:a=ä"] {
             assert_eq!(text.parse::<RoleRule>().expect("a rule").to_string(), text);
         }

@@ -97,7 +97,7 @@ impl SessionAttrs {
         }
     }
 
-    /// Returns true if [`Self::fits`] looks at `default_transaction_read_only`.
+    /// Returns true if [`Self::matches_server`] looks at `default_transaction_read_only`.
     #[must_use]
     pub fn depends_on_read_only_default(self) -> bool {
         match self {
@@ -110,7 +110,7 @@ impl SessionAttrs {
     /// `in_hot_standby` and `default_transaction_read_only`. PostgreSQL 14 and later report both. A
     /// server that does not qualifies only for `Any`.
     #[must_use]
-    pub fn fits(self, parameters: &[(String, String)]) -> bool {
+    pub fn matches_server(self, parameters: &[(String, String)]) -> bool {
         let says = |name: &str, value: &str| {
             parameters.iter().any(|(known, said)| known == name && said == value)
         };
@@ -162,7 +162,7 @@ impl Database {
 
     /// Returns a copy of this database that points to `server` only.
     #[must_use]
-    pub fn at(&self, server: &ServerAddress) -> Self {
+    pub fn with_server(&self, server: &ServerAddress) -> Self {
         Self { host: server.host.clone(), port: server.port, ..self.clone() }
     }
 
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_read_as_people_write_them() {
+    fn server_addresses_parse_with_a_default_port_and_invalid_ones_are_rejected() {
         for (text, expected) in [
             ("db", "db:5432"),
             ("db:6543", "db:6543"),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_fits_by_what_it_says_of_itself() {
+    fn session_attrs_match_servers_by_reported_standby_and_read_only_state() {
         use SessionAttrs::{Any, PreferStandby, Primary, ReadOnly, ReadWrite, Standby};
         let said = |standby: &str, read_only: &str| {
             vec![
@@ -213,14 +213,16 @@ mod tests {
             (said("on", "off"), vec![Any, ReadOnly, Standby, PreferStandby]),
             (vec![], vec![Any]),
         ] {
-            let fitting: Vec<_> =
-                SessionAttrs::ALL.into_iter().filter(|attrs| attrs.fits(&parameters)).collect();
+            let fitting: Vec<_> = SessionAttrs::ALL
+                .into_iter()
+                .filter(|attrs| attrs.matches_server(&parameters))
+                .collect();
             assert_eq!(fitting, expected, "{parameters:?}");
         }
     }
 
     #[test]
-    fn words_are_read_and_written_alike() {
+    fn session_attrs_round_trip_through_their_names() {
         for attrs in SessionAttrs::ALL {
             assert_eq!(attrs.as_str().parse(), Ok(attrs));
         }

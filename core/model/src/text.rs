@@ -2,10 +2,10 @@
 
 /// Formats a number with thousands separators, such as `4,001`.
 #[must_use]
-pub fn grouped(number: u64) -> String {
+pub fn format_thousands(number: u64) -> String {
     match number / 1_000 {
         0 => number.to_string(),
-        thousands => format!("{},{:03}", grouped(thousands), number % 1_000),
+        thousands => format!("{},{:03}", format_thousands(thousands), number % 1_000),
     }
 }
 
@@ -20,8 +20,8 @@ pub fn is_visible(character: char) -> bool {
 
 /// Returns a count with its noun, such as "2 rows".
 #[must_use]
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+pub fn pluralize(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", format_thousands(count), if count == 1 { "" } else { "s" })
 }
 
 /// The maximum length of a table or schema name, in characters. This is PostgreSQL's limit.
@@ -30,7 +30,7 @@ const NAME_CHARS_MAX: usize = 63;
 /// Quotes an unusual name and escapes its invisible characters. Anyone can name a table, and the
 /// name must not pass for a part of the sentence.
 #[must_use]
-pub fn identifier(name: &str) -> String {
+pub fn display_identifier(name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     // Mail and chat clients would turn a URL into a link.

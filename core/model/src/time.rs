@@ -53,7 +53,7 @@ impl DurationMs {
         let whole =
             units.into_iter().find(|(unit, _)| seconds > 0 && seconds.is_multiple_of(*unit));
         let (unit, name) = whole.unwrap_or((1, "second"));
-        crate::text::counted(seconds / unit, name)
+        crate::text::pluralize(seconds / unit, name)
     }
 }
 

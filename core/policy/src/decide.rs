@@ -147,8 +147,8 @@ impl Policies {
         ) -> CheckResult,
     ) -> Decision {
         let mut tally = DecisionBuilder {
-            strict: facts.is_strict(),
-            is_observed: s.actor.principal.is_observed(),
+            strict: facts.needs_strict_audit(),
+            is_observed: s.actor.principal.is_in_observe_mode(),
             ..DecisionBuilder::default()
         };
         let outcome =

@@ -108,7 +108,7 @@ impl RuleLimits {
             limits.add_budget(Budget { principal, rule, span, rows_max, bytes_max });
         }
         if let Some(bits_max) = self.bits_per_hour {
-            limits.tighten_bits(LeakLimit { principal: who.clone(), bits_max });
+            limits.tighten_leak_limit(LeakLimit { principal: who.clone(), bits_max });
         }
     }
 }

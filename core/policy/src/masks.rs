@@ -112,14 +112,14 @@ fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecis
     let MaskDecision { kind, matches, computes } = hidden;
     let (kind, matches, computes) = match before {
         Some((other, matched, computed)) => {
-            (other.and(kind), matched && matches, computed && computes)
+            (other.combine(kind), matched && matches, computed && computes)
         }
         None => (kind, matches, computes),
     };
-    masks.let_compute(column, computes);
+    masks.set_may_compute(column, computes);
     let mask = ColumnMask { kind, tag: tag.clone() };
     masks.insert(&column.schema, &column.relation, &column.column, mask);
-    masks.let_match(column.clone(), matches);
+    masks.set_may_match(column.clone(), matches);
 }
 
 /// The masking decision for one column and tag.
@@ -167,9 +167,9 @@ fn mask_kind(
             AuthorizationResult::Yes(_) => {}
             AuthorizationResult::No(rules) => {
                 let kinds = rules.iter().map(|r| r.mask.clone());
-                let kind = kinds.reduce(MaskKind::and).unwrap_or(MaskKind::Redact);
+                let kind = kinds.reduce(MaskKind::combine).unwrap_or(MaskKind::Redact);
                 strongest = Some(match strongest {
-                    Some(other) => other.and(kind),
+                    Some(other) => other.combine(kind),
                     None => kind,
                 });
             }

@@ -69,7 +69,7 @@ pub fn unclassified(catalog: &Catalog) -> Vec<String> {
 
 /// Adds masks for all system columns that report server activity.
 pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
-    masks.hide_work();
+    masks.hide_activity_stats();
     let Ok(tag) = WORK_TAG.parse::<Tag>() else { return };
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
@@ -87,7 +87,7 @@ pub(crate) fn functions(
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> Vec<OpaqueReason> {
-    if !masks.hides_work() {
+    if !masks.hides_activity_stats() {
         return Vec::new();
     }
     let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
@@ -102,7 +102,7 @@ pub(crate) fn functions(
 ///
 /// The result depends only on the facts, because statements with the same facts share a decision.
 pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
-    if !masks.hides_work() {
+    if !masks.hides_activity_stats() {
         return false;
     }
     let hidden = |oid: u32| {

@@ -43,7 +43,7 @@ impl ConnectingClient {
 
     /// Resolves the session's principal and its chain, with the groups that they have at `now`.
     fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
-        Ok(resolve_delegated(config, &self.principal, self.person())?.at(now))
+        Ok(resolve_delegated(config, &self.principal, self.person())?.with_groups_at(now))
     }
 
     fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
@@ -108,7 +108,7 @@ impl<'a> PolicyInputs<'a> {
         action: StaleConfigAction,
         facts: &StatementFacts,
     ) -> Option<Decision> {
-        (action == StaleConfigAction::Refuse || facts.is_strict()).then(|| {
+        (action == StaleConfigAction::Refuse || facts.needs_strict_audit()).then(|| {
 let reason = "this edge has not heard from its control plane for longer than the environment allows";
 let next_step = "ask an operator to restore the control plane, then retry".to_owned();
 refusal(STALE_CONFIGURATION_RULE, Denial { reason: reason.to_owned(), next_step }, self.config.epoch)

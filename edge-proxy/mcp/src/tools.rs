@@ -256,7 +256,7 @@ impl Tools {
                 "purpose": delegation.purpose,
                 "seconds_left": delegation.expires_at.since(self.gateway.now()).0 / 1_000,
             },
-            "budget_left": delegation.budget.minus(usage.used),
+            "budget_left": delegation.budget.remaining_after(usage.used),
             "has_read": usage.has_read,
         }))
     }

@@ -42,7 +42,7 @@ impl UsedColumns {
             }
         }
         uses.is_incomplete |=
-            !facts.opaque.is_empty() || facts.runs_users_code() || facts.kinds.contains(&K::Do);
+            !facts.opaque.is_empty() || facts.may_run_user_code() || facts.kinds.contains(&K::Do);
         uses.read.extend(facts.reads.iter().flat_map(columns));
         if facts.kinds.iter().any(|it| matches!(it, K::Insert | K::Update | K::Merge | K::CopyIn)) {
             uses.written.extend(facts.writes.iter().flat_map(columns));

@@ -185,8 +185,9 @@ impl PostgresCatalogSource {
         let reading = read_catalog(upstream, before, &self.unread).await?;
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.
-        let versions = &reading.catalog.behind().versions;
-        let has_new_code = known.is_some_and(|view| view.catalog.behind().versions != *versions);
+        let versions = &reading.catalog.implicit_code().versions;
+        let has_new_code =
+            known.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
         if has_new_code && self.observed.ddl.are_read() {
             drop(self.observed.ddl.begin());
         }

@@ -134,7 +134,8 @@ impl ServerCensus {
             superuser: is(row, 2),
             valid_until: time(row, 3),
         };
-        let limited = LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited(kind));
+        let limited =
+            LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
         let roles = ServerRoles {
             target: place,
             limited_roles: limited.map(|login| login.username.clone()).collect(),

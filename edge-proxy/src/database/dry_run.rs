@@ -13,7 +13,7 @@ use writ_edge_postgres::gate::approval_support::{
     DryRunRequest, ROW_COUNTS_QUERY, RUN_DEFERRED, parse_row_counts,
 };
 use writ_model::approval::impact::{DryRunResult, RowCounts};
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
 use super::estimate::{EstimateRequest, begin_as, planned_rows};
@@ -145,7 +145,8 @@ async fn measure(
     ask(upstream, &format!("BEGIN READ WRITE; {}; {strings}", begin_as(session))).await?;
     let plan = upstream.query_with(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
     if planned_rows(plan)? > f64::from(ROWS_MAX) {
-        let reason = format!("the planner expects more than {} rows", grouped(ROWS_MAX.into()));
+        let reason =
+            format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
         return Ok(DryRunResult::not_measured(reason));
     }
     let Some(before) = row_counts(upstream, catalog).await? else {
@@ -155,7 +156,7 @@ async fn measure(
     upstream.query_with(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters).await?;
     ask(upstream, RUN_DEFERRED).await?;
     let after = row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
-    Ok(DryRunResult::Measured { tables: after.beyond(&before) })
+    Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
 }
 
 async fn row_counts(

@@ -32,7 +32,7 @@ pub(super) async fn read(
 ) -> Result<PrivilegesByLogin, DatabaseReadError> {
     let mut all = PrivilegesByLogin::new();
     for kind in LoginKind::LIMITED {
-        let Some(login) = database.limited(kind) else { continue };
+        let Some(login) = database.limited_login(kind) else { continue };
         let json = only_text(
             ask(upstream, &privileges_query(&login.username, &database.username)).await?,
         )?;
@@ -50,7 +50,7 @@ pub(super) async fn fingerprint(
     database: &Database,
 ) -> Result<String, DatabaseReadError> {
     let mut all = String::new();
-    for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited(kind)) {
+    for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited_login(kind)) {
         all += &only_text(ask(upstream, &role_fingerprint_query(&login.username)).await?)?;
     }
     Ok(all)

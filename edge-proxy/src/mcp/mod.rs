@@ -333,7 +333,7 @@ fn rank(relation: &Relation, search: &str) -> Option<u8> {
 fn describe(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> {
     let catalog = gate.catalog();
     let references = |number: i16| {
-        let mut keys = catalog.keys(relation.oid).filter(|key| key.relation == relation.oid);
+        let mut keys = catalog.constraints(relation.oid).filter(|key| key.relation == relation.oid);
         let key = keys.find(|key| key.referenced != 0 && key.columns.contains(&number))?;
         catalog.relation_by_oid(key.referenced).map(|it| format!("{}.{}", it.schema, it.name))
     };

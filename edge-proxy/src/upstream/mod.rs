@@ -192,7 +192,7 @@ async fn open_if_suitable(
     wait: Duration,
     used: &mut UsedCredentials,
 ) -> Result<UpstreamConnection, ConnectError> {
-    let database = &target.database.at(server);
+    let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
     let upstream = match used.prepare(target).await? {
         None => open(target, server, startup, wait, used).await?,
@@ -212,7 +212,7 @@ async fn open_if_suitable(
         }
     };
     // Even a single server must match `target_session_attrs`, if that is set.
-    if !attrs.fits(&upstream.parameters) {
+    if !attrs.matches_server(&upstream.parameters) {
         let unsuitable = ConnectError::Unsuitable { address: server.to_string(), wanted: attrs };
         upstream.close().await;
         return Err(unsuitable);
@@ -247,7 +247,7 @@ pub async fn cancel(
 ) -> Result<(), ConnectError> {
     let target = target.into();
     let CancelKey { server, process_id, secret } = key;
-    let database = &target.database.at(server);
+    let database = &target.database.with_server(server);
     let work = async {
         let mut stream = stream::open(ConnectTarget { database, ..target }, None).await?;
         let mut request = BytesMut::new();
@@ -272,7 +272,7 @@ pub async fn cancel(
 ///
 /// Nothing is terminated behind a proxy that makes up its own process ids.
 pub async fn terminate(target: ConnectTarget<'_>, key: &CancelKey) -> Result<(), ConnectError> {
-    let (database, limits) = (&target.database.at(&key.server), ConnectLimits::default());
+    let (database, limits) = (&target.database.with_server(&key.server), ConnectLimits::default());
     let work = async {
         let startup = [("search_path".to_owned(), "pg_catalog".to_owned())];
         let mut connection =

@@ -113,7 +113,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             security_definer: false,
         }],
     )
-    .with_behind(ImplicitCode {
+    .with_implicit_code(ImplicitCode {
         keys: [20_000, 20_001].map(by_id).into(),
         ..ImplicitCode::default()
     });

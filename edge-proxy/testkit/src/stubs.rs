@@ -87,7 +87,7 @@ macro_rules! approval_stubs {
             true
         }
         fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
-            decision.facts.runs_users_code()
+            decision.facts.may_run_user_code()
         }
         fn bind_template(&self, _sql: &str, _template: &mut Template) {}
     };

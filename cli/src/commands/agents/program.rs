@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use futures::{FutureExt, StreamExt};
 use tokio::process::Command;
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
 
@@ -92,7 +92,7 @@ async fn connection_env_vars(
     let edge = match (edge, databases.first()) {
         (Some(edge), _) => edge,
         (None, Some(database)) => {
-            nearest_edge(settings, &qualified(&database.environment, &database.name)).await?
+            nearest_edge(settings, &qualified_name(&database.environment, &database.name)).await?
         }
         (None, None) => return Ok(variables),
     };

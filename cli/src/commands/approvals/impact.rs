@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use writ_model::text::counted;
+use writ_model::text::pluralize;
 use writ_proto::v1;
 
 use crate::args::LakeAddress;
@@ -68,7 +68,7 @@ pub(super) fn impact_lines(
     lines.extend(sections.into_iter().map(|(title, lines)| (title, lines.join("\n"))));
     if let Some(RecentUsers { users, note }) = recent {
         let user = |(principal, statements, last): &(String, u64, String)| {
-            format!("{principal}: {}, last at {last}Z", counted(*statements, "statement"))
+            format!("{principal}: {}, last at {last}Z", pluralize(*statements, "statement"))
         };
         let mut text: Vec<String> = users.iter().map(user).collect();
         text.extend(

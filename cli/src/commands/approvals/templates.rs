@@ -67,7 +67,7 @@ pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
         groups,
         principals,
     };
-    template.check().map_err(invalid)?;
+    template.validate().map_err(invalid)?;
     Ok((database, TemplateProposal { sql: sql.trim().to_owned(), template }))
 }
 

@@ -15,7 +15,7 @@ use writ_model::DurationMs;
 use writ_model::approval::deployment::{
     COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentAllowance, DeploymentReport, RequestedDeployment,
 };
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::local_port::{self, LocalAccess};
@@ -128,7 +128,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let mut admin = client::connect(settings).await?;
     let v1::Database { environment, name: database, .. } =
         client::find_database(&mut admin, &args.database).await?;
-    let reference = qualified(&environment, &database);
+    let reference = qualified_name(&environment, &database);
     // Nobody is asked to approve a run that cannot connect.
     match &args.edge {
         Some(edge) => drop(split_edge_address(edge)?),

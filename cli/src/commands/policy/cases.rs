@@ -10,7 +10,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use writ_decision::simulation::sample_delegation;
 use writ_model::config::resolve_actor;
-use writ_model::text::counted;
+use writ_model::text::pluralize;
 use writ_model::{
     Actor, AuthenticationFacts, DelegatedContext, DurationMs, GroupName, OpaqueReason, Principal,
     PrincipalId, SessionChannel, Tag, Timestamp, sqlstate,
@@ -263,7 +263,7 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
         }
         say!(
             "{}: {} passed, {failed} failed",
-            counted(results.len() as u64, "case"),
+            pluralize(results.len() as u64, "case"),
             results.len() - failed
         );
     }

@@ -118,7 +118,7 @@ pub(super) async fn run(
     let now = Timestamp(now_micros());
     let actor = resolve_actor(&snapshot.principals(), who)
         .map_err(|error| Failure::other(error.to_string()))?
-        .at(now);
+        .with_groups_at(now);
     let delegated = sample_delegation(&actor, SessionChannel::Postgres).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at(now) };
     let explained = SnapshotDatabase::new(&snapshot).explain(
@@ -199,8 +199,8 @@ fn describe_limits(limits: &Limits) -> Vec<String> {
             (budget.bytes_max, format!("bytes per {window}")),
         ]);
     }
-    let counts = all
-        .into_iter()
-        .filter_map(|(max, unit)| Some(format!("{} {unit}", writ_model::text::grouped(max?))));
+    let counts = all.into_iter().filter_map(|(max, unit)| {
+        Some(format!("{} {unit}", writ_model::text::format_thousands(max?)))
+    });
     counts.chain(limits.read_only.then(|| "read-only".to_owned())).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use writ_decision::simulation::{CATALOG_CALL, CatalogSnapshot, DatabaseProfile};
 use writ_model::config::ColumnClassification;
-use writ_model::database_reference::qualified;
+use writ_model::database_reference::qualified_name;
 use writ_model::{Principal, PrincipalId};
 use writ_proto::v1;
 
@@ -41,8 +41,11 @@ pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<Datab
     let v1::ListEnvironmentsReply { databases: all, environments, .. } =
         admin.list_environments(v1::Empty {}).await?.into_inner();
     let own = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    let by_name: BTreeMap<String, v1::Database> =
-        all.into_iter().chain(own).map(|it| (qualified(&it.environment, &it.name), it)).collect();
+    let by_name: BTreeMap<String, v1::Database> = all
+        .into_iter()
+        .chain(own)
+        .map(|it| (qualified_name(&it.environment, &it.name), it))
+        .collect();
     let profile = |v1::Database { name, environment, owner, tags, roles, .. }| {
         let setting = environments.iter().find(|it| it.name == environment).map(|it| it.protected);
         Ok(DatabaseProfile {
@@ -73,7 +76,7 @@ pub(super) async fn fetch_database(
 
 /// Returns `ENVIRONMENT/NAME`.
 pub(super) fn full_name(database: &DatabaseProfile) -> String {
-    qualified(database.environment.as_str(), database.name.as_str())
+    qualified_name(database.environment.as_str(), database.name.as_str())
 }
 
 pub(super) async fn fetch_classifications(

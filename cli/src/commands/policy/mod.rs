@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use writ_model::config::PolicyFile;
-use writ_model::text::counted;
+use writ_model::text::pluralize;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -151,7 +151,7 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
     let mut admin = client::connect(settings).await?;
     let what = format!(
         "{} {} in force",
-        counted(files.len() as u64, "policy file"),
+        pluralize(files.len() as u64, "policy file"),
         if files.len() == 1 { "is" } else { "are" }
     );
     print_submitted(

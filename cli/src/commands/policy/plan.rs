@@ -83,7 +83,7 @@ impl TrafficReplayer<'_> {
             };
             let mut chain =
                 ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
-            Some(Actor { principal: chain.next()?, chain: chain.collect() }.at(at))
+            Some(Actor { principal: chain.next()?, chain: chain.collect() }.with_groups_at(at))
         };
         Some((actor(group.column_number("epoch"))?, actor(u64::MAX)?))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use writ_decision::replay::{DecisionChange, DecisionChanges, ReplayObstacle};
 use writ_model::DurationMs;
-use writ_model::text::{counted, grouped};
+use writ_model::text::{format_thousands, pluralize};
 use writ_policy::Policies;
 
 use super::traffic::StatementGroup;
@@ -129,7 +129,7 @@ impl PlanReport {
     }
 
     fn summary_sentence(&self) -> String {
-        let changed = counted(self.changed, "statement");
+        let changed = pluralize(self.changed, "statement");
         match self.changed {
             _ if self.replayed_count() == 0 => {
                 "No statement could be replayed, so the effect is unknown.".to_owned()
@@ -189,10 +189,10 @@ impl PlanReport {
         } else {
             self.summary_sentence()
         }];
-        let (replayed, period) = (grouped(self.replayed_count()), self.period.describe());
+        let (replayed, period) = (format_thousands(self.replayed_count()), self.period.describe());
         let mut facts = vec![format!(
             "Replayed {replayed} of {} from the last {period}. The plan says nothing about statements that nobody sent.",
-            counted(self.statements, "statement")
+            pluralize(self.statements, "statement")
         )];
         for (kind, ids) in &self.rules {
             facts.push(format!(
@@ -204,7 +204,7 @@ impl PlanReport {
         facts.extend(self.skipped.iter().map(|(why, tally)| {
             format!(
                 "Not replayed: {}, because {}. Example: {}",
-                counted(tally.count, "statement"),
+                pluralize(tally.count, "statement"),
                 why.as_str(),
                 code(&tally.first_example())
             )
@@ -215,7 +215,7 @@ impl PlanReport {
                 change.as_str().to_owned(),
                 code(cause),
                 code(principal),
-                grouped(tally.count),
+                format_thousands(tally.count),
                 code(&tally.first_example()),
             ]
         });

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::json;
 use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function_name};
 use writ_model::config::{PolicyFile, policy_digest};
-use writ_model::text::counted;
+use writ_model::text::pluralize;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
 use writ_policy::entity_id;
 
@@ -112,8 +112,10 @@ impl SuggestedRule {
             self.examples.iter().take(3).map(|sql| format!("//   {sql}\n")).collect();
         let warning =
             if action == "Call" { "// Masks do not apply inside the function.\n" } else { "" };
-        let (count, id) =
-            (counted(self.count, "statement"), format!("observed.{name}.{}", short_digest(&body)));
+        let (count, id) = (
+            pluralize(self.count, "statement"),
+            format!("observed.{name}.{}", short_digest(&body)),
+        );
         format!("// {count}, such as:\n{examples}{warning}@id({id:?})\n{body}")
     }
 }
@@ -197,7 +199,7 @@ fn write_templates(
         };
         texts.retain(|text| writ_sql::template_key(text).as_ref() == Some(&key));
         let (Some((sql, parameters)), Some(kind)) =
-            (writ_sql::suggest_template(&texts), facts.kinds.iter().find(|it| it.changes()))
+            (writ_sql::suggest_template(&texts), facts.kinds.iter().find(|it| it.is_modifying()))
         else {
             continue;
         };
@@ -252,13 +254,13 @@ pub(super) async fn run(
         );
         return Err(Failure::other(format!(
             "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
-            counted(count, "statement")
+            pluralize(count, "statement")
         )));
     }
     if let Some(directory) = templates {
         print_note(&format!(
             "wrote {} to {}",
-            counted(write_templates(&traffic, service, directory)?, "template"),
+            pluralize(write_templates(&traffic, service, directory)?, "template"),
             directory.display()
         ));
     }

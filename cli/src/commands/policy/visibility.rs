@@ -48,8 +48,9 @@ pub(crate) async fn run(
     let known = installation::fetch_classifications(&mut admin, &database).await?;
     let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;
     let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &who);
-    let actor =
-        actor.map_err(|error| Failure::other(error.to_string()))?.at(Timestamp(now_micros()));
+    let actor = actor
+        .map_err(|error| Failure::other(error.to_string()))?
+        .with_groups_at(Timestamp(now_micros()));
     let seen =
         VisibilityEvaluator { policies, actor, database: database.into() }.column_rows(&known)?;
     let wanted = |row: &Value| match &column {

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use url::Url;
 use writ_model::DelegationAmounts;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 use writ_proto::v1;
 
 use super::client::{OAuthClient, is_loopback};
@@ -120,9 +120,9 @@ pub(crate) async fn show_consent(
         DelegationAmounts::DEFAULT_BUDGET;
     let budget = format!(
         "{} statements, {} rows read, {} rows changed",
-        grouped(statements),
-        grouped(rows),
-        grouped(rows_changed)
+        format_thousands(statements),
+        format_thousands(rows),
+        format_thousands(rows_changed)
     );
     let content = html! {
         section.card.consent {

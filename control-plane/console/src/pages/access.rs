@@ -4,14 +4,14 @@ use axum::extract::Query;
 use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 use writ_proto::v1::{self, SessionState};
 
 use crate::error::{PageError, PageResult};
 use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{
-    self, Page, Tone, badge, counted, fact, live_region, query_url, text_fact, time,
+    self, Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time,
 };
 
 /// The prefix of each kind of principal, and the label of its tab.
@@ -89,11 +89,11 @@ pub(crate) async fn show_sessions(
         @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.omitted_sessions > 0) {
             p.notice.warning {
                 strong { "This list is incomplete. " } (Untrusted(&edge.edge)) " "
-                @if edge.problem.is_empty() { "has " (grouped(edge.omitted_sessions)) " more sessions" } @else { (Untrusted(&edge.problem)) } "."
+                @if edge.problem.is_empty() { "has " (format_thousands(edge.omitted_sessions)) " more sessions" } @else { (Untrusted(&edge.problem)) } "."
             }
         }
         section.card {
-            h2 { (counted(sessions.len() as u64, "session")) }
+            h2 { (pluralize(sessions.len() as u64, "session")) }
             @if shown.is_empty() { (view::empty_state("No session matches", "A session appears here when a client connects through an edge.")) }
             @else { (view::table("Sessions", &["Who", "Database", "Client", "Connected", "State", "#Statements", "Action"], &rows)) (pages) }
         }
@@ -122,7 +122,7 @@ fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
                 @if !session.approval.is_empty() { " " a href={ "/approvals/" (session.approval) } { "Request" } }
                 @if !session.statement_text.is_empty() { small { code { (Excerpt(&session.statement_text, 60)) } } }
             }
-            td.number { (grouped(session.statements)) }
+            td.number { (format_thousands(session.statements)) }
             td { @if may_end { a.button.small href=(query_url("/access/end-session", &[("id", &session.session)])) { "End session…" } } }
         }
     }

@@ -17,7 +17,7 @@ use crate::login::redirect;
 use crate::user::{ADMINS, CurrentUser, SignedInUser};
 use crate::view::text::{self, Untrusted};
 use crate::view::{
-    self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, query_url, select, time,
+    self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, query_url, select, time,
 };
 
 pub(crate) async fn show_agents(
@@ -46,7 +46,7 @@ pub(crate) async fn show_agents(
             a.button href="/agents" { "Reset" }
         }
         section.card {
-            h2 { (counted(delegations.len() as u64, "active delegation")) }
+            h2 { (pluralize(delegations.len() as u64, "active delegation")) }
             @if delegations.is_empty() { (view::empty_state("No agent is at work", "Start one with `writ agent run`, or connect an editor with `writ mcp config`.")) }
             @else { (view::table("Delegations", &["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"], &rows)) }
             @if delegations.len() > PAGE_ROWS { p.hint { "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others." } }
@@ -123,7 +123,7 @@ async fn render_activity(user: &SignedInUser, filter: &AuditFilter) -> PageResul
     Ok(html! {
         (view::scope_notice(lake.scope()))
         section.card {
-            h2 { (counted(total, "statement")) " by agents" }
+            h2 { (pluralize(total, "statement")) " by agents" }
             @if rows.is_empty() { (view::empty_state("No statement matches", "Write a name as `dana`, and check the period.")) }
             @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "Outcome", "People"], &body)) }
             @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }

@@ -4,14 +4,14 @@ use axum::Extension;
 use axum::extract::Query;
 use maud::{Markup, html};
 use writ_model::sqlstate;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 
 use super::audit_filter::AuditFilter;
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, PrincipalName, Untrusted};
-use crate::view::{self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, select, time};
+use crate::view::{self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, select, time};
 
 /// The period that a search covers by default.
 const DEFAULT_PERIOD: i64 = 7 * time::DAY;
@@ -153,7 +153,7 @@ pub(crate) async fn show_statements(
         "/audit",
         &filter,
         &fields,
-        &render_results(&lake, &counted(total, "statement"), &list, older),
+        &render_results(&lake, &pluralize(total, "statement"), &list, older),
     ))
 }
 
@@ -167,7 +167,7 @@ fn statement_row(row: &LakeRow) -> Markup {
             td { (decision_cell(row)) }
             td.number {
                 @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { (badge(Tone::Neutral, "Error")) }
-                @else if !row.text("rows").is_empty() && row.text("effect") == "forwarded" { (grouped(row.number("rows"))) }
+                @else if !row.text("rows").is_empty() && row.text("effect") == "forwarded" { (format_thousands(row.number("rows"))) }
             }
         }
     }
@@ -245,7 +245,7 @@ pub(crate) async fn show_approvals(
         "/audit/approvals",
         &filter,
         &fields,
-        &render_results(&lake, &counted(total, "request"), &list, older),
+        &render_results(&lake, &pluralize(total, "request"), &list, older),
     ))
 }
 
@@ -296,15 +296,15 @@ pub(crate) async fn show_completeness(
         @for it in &checkpoints {
             tr {
                 td { (time::render_optional(it.time("time"))) }
-                td.number { (grouped(it.number("number"))) }
-                td.number { (grouped(it.number("tree_size"))) }
+                td.number { (format_thousands(it.number("number"))) }
+                td.number { (format_thousands(it.number("tree_size"))) }
                 td.wide { code { (Untrusted(it.text("root").trim_start_matches("\\x"))) } }
             }
         }
     };
     let content = html! {
         section.card aria-labelledby="total" {
-            h2 #total { (counted(total, "gap")) }
+            h2 #total { (pluralize(total, "gap")) }
             @if gaps.is_empty() {
                 (view::empty_state("No edge has reported lost records", "An edge that is offline may still hold records. The System page shows each edge."))
             } @else { (view::table("Gaps", &["Time", "Source", "Cause"], &gap_rows)) }

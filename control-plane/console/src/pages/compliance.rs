@@ -16,7 +16,7 @@ use writ_evidence::evidence::TestStatus;
 use writ_evidence::framework::Control;
 use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
 use writ_evidence::{Framework, Moment};
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 
 use super::audit::require_all_records;
 use super::audit_filter::parse_time;
@@ -25,7 +25,7 @@ use crate::evidence_export::{EvidenceExport, EvidencePack, PackOptions, TestOutc
 use crate::login::redirect;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Message, PrincipalName};
-use crate::view::{self, Page, Tone, badge, counted, input, live_region, query_url, time};
+use crate::view::{self, Page, Tone, badge, input, live_region, pluralize, query_url, time};
 
 const FRAMEWORKS: [(&str, Framework); 3] = [
     ("soc2", Framework::Soc2),
@@ -196,7 +196,7 @@ fn render_conclusion(
                 .notice.warning { strong { "Completeness" } ul { @for gap in &pack.results.incomplete { li { (Message(gap)) } } } }
             }
             p.hint {
-                "Tested " (time::render_time(export.started_at.micros())) " on " (counted(pack.summary.records, "audit record"))
+                "Tested " (time::render_time(export.started_at.micros())) " on " (pluralize(pack.summary.records, "audit record"))
                 ", for the period from " (export.options.from.short()) " to " (export.end.short()) " UTC."
             }
         }
@@ -233,7 +233,7 @@ fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
     html! {
         section.card.list aria-label="Controls" { @for it in &catalog.shown { (render_control(it, pack)) } }
         details.card {
-            summary { (counted(catalog.not_shown.len() as u64, "control")) " need evidence from other systems" }
+            summary { (pluralize(catalog.not_shown.len() as u64, "control")) " need evidence from other systems" }
             (view::table("Controls outside Writ", &["Control", "Subject", "Evidence"], &elsewhere))
         }
     }
@@ -276,11 +276,11 @@ fn test_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
                 @if !test.items.is_empty() {
                     ul.items {
                         @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::render_time(it.time.micros())) } }
-                        @if more > 0 { li { "The evidence pack lists " (grouped(more as u64)) " more." } }
+                        @if more > 0 { li { "The evidence pack lists " (format_thousands(more as u64)) " more." } }
                     }
                 }
             }
-            td.number { (grouped(test.cases)) }
+            td.number { (format_thousands(test.cases)) }
             td { (badge(tone, &test.status.describe(test.kind, test.items.len()))) }
         }
     }

@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::extract::Query;
 use maud::{Markup, html};
 use serde::Deserialize;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 
 use super::audit::{STATUSES, environment_field};
 use super::audit_filter::{AuditFilter, SENSITIVE_READ};
@@ -14,7 +14,7 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::chart::{self, ChartColumn};
 use crate::view::text::Untrusted;
 use crate::view::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::view::{self, DECISIONS, Page, Tone, badge, count_link, counted, live_region};
+use crate::view::{self, DECISIONS, Page, Tone, badge, count_link, live_region, pluralize};
 
 /// The name, label and length of each period.
 const PERIODS: [(&str, &str, i64); 5] = [
@@ -178,10 +178,10 @@ fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> 
 fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     html! {
         .figures.cards {
-            (render_stat_tile(&filter.url("/audit"), "Statements", None, &grouped(counts.count("", ""))))
+            (render_stat_tile(&filter.url("/audit"), "Statements", None, &format_thousands(counts.count("", ""))))
             @for (decision, label, tone) in DECISIONS {
                 @let url = filter.statements_url(|it| decision.clone_into(&mut it.decision));
-                (render_stat_tile(&url, label, Some(tone), &grouped(counts.count(decision, ""))))
+                (render_stat_tile(&url, label, Some(tone), &format_thousands(counts.count(decision, ""))))
             }
         }
     }
@@ -272,7 +272,7 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
             .figures {
                 @for (how, label) in [("masked", "Read masked"), ("unmasked", "Read unmasked")] {
                     @let count = totals.as_ref().map_or(0, |row| row.number(&format!("{how}_reads")));
-                    (render_stat_tile(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &grouped(count)))
+                    (render_stat_tile(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &format_thousands(count)))
                 }
             }
             @if columns.is_empty() { (view::empty_state("No sensitive column was read", "Writ finds sensitive columns by their names and values.")) }
@@ -305,7 +305,7 @@ async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageR
         section.card {
             h2 { "Approvals" }
             .figures {
-                @for (statuses, label, tone) in STATUSES { (render_stat_tile(&url(statuses), label, Some(tone), &grouped(count(statuses)))) }
+                @for (statuses, label, tone) in STATUSES { (render_stat_tile(&url(statuses), label, Some(tone), &format_thousands(count(statuses)))) }
                 (render_stat_tile(&url("granted,used,denied"), "Median time to decide", None, &median.map_or_else(|| "None".to_owned(), time::format_duration)))
             }
             (chart::draw_bar(&segments, segments.iter().map(|(_, count)| count).sum()))
@@ -340,13 +340,13 @@ async fn render_completeness(
     Ok(section(html! {
         p {
             @if gaps > 0 { (badge(Tone::Bad, "Records were lost")) }
-            @else if troubled > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", counted(troubled, "node")))) } }
+            @else if troubled > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", pluralize(troubled, "node")))) } }
             @else if checkpoint.is_none() { (badge(Tone::Neutral, "Nothing is signed yet")) }
             @else { (badge(Tone::Good, "No gaps reported")) }
         }
         .figures {
-            (render_stat_tile(&url, "Gaps", None, &grouped(gaps)))
-            (render_stat_tile(&url, "Signed records", None, &grouped(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
+            (render_stat_tile(&url, "Gaps", None, &format_thousands(gaps)))
+            (render_stat_tile(&url, "Signed records", None, &format_thousands(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
         }
         p.hint { "Last checkpoint: " (time::render_optional(checkpoint.and_then(|row| row.time("time")))) }
     }))

@@ -13,7 +13,7 @@ use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::user::{CurrentUser, OPERATORS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{self, Page, Tone, badge, counted, query_url, time};
+use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
 
 /// The period over which reads are counted.
 const PERIOD: i64 = 30 * time::DAY;
@@ -69,7 +69,7 @@ pub(crate) async fn show_columns(
     let reference =
         |it: &v1::Database| match databases.iter().filter(|other| other.name == it.name).count() {
             1 => it.name.clone(),
-            _ => database_reference::qualified(&it.environment, &it.name),
+            _ => database_reference::qualified_name(&it.environment, &it.name),
         };
     let references: Vec<String> = databases.iter().map(reference).collect();
     let database = if query.database.is_empty() { reference(first) } else { query.database };
@@ -115,14 +115,14 @@ pub(crate) async fn show_columns(
         }
         (view::scope_notice(lake.scope()))
         section.card {
-            h2 { (counted(columns.len() as u64, "sensitive column")) " " span.muted { "of " (counted(examined, "column")) " examined" } }
+            h2 { (pluralize(columns.len() as u64, "sensitive column")) " " span.muted { "of " (pluralize(examined, "column")) " examined" } }
             @if examined == 0 { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
             @else if shown.is_empty() { (view::empty_state("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
             @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
         }
         @if !untrusted.is_empty() {
             section.card {
-                h2 { (counted(untrusted.len() as u64, "column")) " with untrusted text" }
+                h2 { (pluralize(untrusted.len() as u64, "column")) " with untrusted text" }
                 p.muted { "Outsiders write these columns. By default, an agent that has read one needs its person's confirmation to change data." }
                 p { @for name in untrusted.iter().take(4 * view::PAGE_ROWS) { code.chip { (Untrusted(name)) } " " } }
             }
@@ -194,7 +194,7 @@ pub(crate) async fn show_column_readers(
     };
     let reference = match filter.environment.as_str() {
         "" => filter.database.clone(),
-        environment => database_reference::qualified(environment, &filter.database),
+        environment => database_reference::qualified_name(environment, &filter.database),
     };
     let content = html! {
         header.heading {

@@ -12,7 +12,7 @@ use writ_proto::v1;
 use crate::error::PageResult;
 use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{counted, fact, text_fact, time};
+use crate::view::{fact, pluralize, text_fact, time};
 
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const LAKE_WAIT: Duration = Duration::from_millis(300);
@@ -61,7 +61,7 @@ impl LineageGraph {
                 };
                 let caption = impact
                     .measured()
-                    .map_or_else(|| cause.to_owned(), |it| it.of(&write.table).describe());
+                    .map_or_else(|| cause.to_owned(), |it| it.for_table(&write.table).describe());
                 graph.add_node(&write.table, caption, class, write.via.as_deref());
             }
             for view in &impact.views {
@@ -203,7 +203,7 @@ async fn list_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
         @for row in &rows {
             div {
                 (PrincipalName(row.text("actor_user")))
-                span.muted { " · " (counted(row.number("statements"), "statement")) " · last " (time::render_optional(row.time("last_used"))) }
+                span.muted { " · " (pluralize(row.number("statements"), "statement")) " · last " (time::render_optional(row.time("last_used"))) }
             }
         }
         @if let Some(scope) = lake.scope() { small { "Counting only records " (Untrusted(scope)) "." } }

@@ -18,7 +18,7 @@ use crate::lake::{LakeRow, sql_literal, sql_timestamp};
 use crate::login;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_block};
-use crate::view::{Page, Tone, badge, counted, fact, live_region, query_url, text_fact, time};
+use crate::view::{Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time};
 
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const OUTCOME_WAIT: Duration = Duration::from_millis(700);
@@ -320,7 +320,7 @@ fn vote_form(
             @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
             @else if request.deployment().is_some() { "The command starts once the request is approved. You can end it at any time." }
             @else if let Some(change) = &request.config {
-                "The change needs " (counted(request.quorum.into(), "approval"))
+                "The change needs " (pluralize(request.quorum.into(), "approval"))
                 @if change.applies_on_approval { ", and then takes effect at once." } @else { ". Its author then has a day to get the secret." }
             }
             @else if request.template.is_some() { "Matching statements then run without a hold." }
@@ -472,7 +472,7 @@ fn render_outcome(
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },
             }
-            @if approval.sessions_executed > 1 { p { (counted(approval.sessions_executed.into(), "session")) " used this approval." } }
+            @if approval.sessions_executed > 1 { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
             @if !approval.follow_up.is_empty() {
                 p { "Sessions that arrived later wait in " a href={ "/approvals/" (approval.follow_up) } { "a new request" } "." }
             }

@@ -5,14 +5,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use axum::Extension;
 use maud::{Markup, html};
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::error::PageResult;
 use crate::lake::{LakeRow, sql_timestamp};
 use crate::user::CurrentUser;
 use crate::view::text::{Untrusted, sql_block};
-use crate::view::{self, Page, Tone, badge, counted, time};
+use crate::view::{self, Page, Tone, badge, pluralize, time};
 
 const PERIOD_DAYS: i64 = 30;
 
@@ -105,14 +105,14 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         (view::scope_notice(lake.scope()))
         @for (runs, template) in suggest_templates(&approvals) {
             section.card.suggestion {
-                h2 { "This statement was approved " (counted(runs as u64, "time")) " and never denied" }
+                h2 { "This statement was approved " (pluralize(runs as u64, "time")) " and never denied" }
                 p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
                 (sql_block(&template))
             }
         }
         section.card {
             (view::table("Rules", &["Rule", "Effect", "#Hits", "#Approved", "#Median time to decide", "Finding"], &rows))
-            @if requests.len() == REQUESTS_MAX { p.hint { "Approval figures cover the newest " (grouped(REQUESTS_MAX as u64)) " requests." } }
+            @if requests.len() == REQUESTS_MAX { p.hint { "Approval figures cover the newest " (format_thousands(REQUESTS_MAX as u64)) " requests." } }
         }
     };
     Ok(Page::new("Rules", content))
@@ -125,8 +125,8 @@ fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
         tr {
             td { code { (Untrusted(&rule.id)) } }
             td { @match rule.effect.as_str() { "hold" => "Holds", "forbid" => "Forbids", _ => "Permits" } }
-            td.number { @if rule.is_recorded { (grouped(usage.hits)) } }
-            td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (grouped(decided as u64)) } }
+            td.number { @if rule.is_recorded { (format_thousands(usage.hits)) } }
+            td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (format_thousands(decided as u64)) } }
             td.number { @if let Some(wait) = wait { (time::format_duration(wait)) } }
             td {
                 @if !rule.is_recorded { span.muted { "Not counted: audit records do not name it" } }

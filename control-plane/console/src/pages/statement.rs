@@ -11,14 +11,14 @@ use maud::{Markup, html};
 use serde_json::json;
 use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 
 use super::audit::{render_voters, require_all_records};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession, sql_literal, sql_timestamp};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, Untrusted, sql_block};
-use crate::view::{self, Page, Tone, badge, counted, fact, live_region, text_fact, time};
+use crate::view::{self, Page, Tone, badge, fact, live_region, pluralize, text_fact, time};
 
 /// The longest that the page waits for a proof. The next update continues the work.
 const PROOF_WAIT: Duration = Duration::from_secs(15);
@@ -70,7 +70,7 @@ pub(crate) async fn show_statement(
     let (proof, is_final) = proof_section(&user, &mut lake, &row, &columns).await;
     let content = html! {
         header.heading {
-            p.muted { a href="/audit" { "Audit log" } " / Record " (grouped(index)) }
+            p.muted { a href="/audit" { "Audit log" } " / Record " (format_thousands(index)) }
             h1 { "Statement by " (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
         }
         .columns {
@@ -236,7 +236,7 @@ async fn proof_section(
             Err(error) => p.notice.bad role="alert" { strong { "Verification failed. " } (Message(&error.0)) " Run " code { "writ audit verify" } "." },
         }
         dl.facts {
-            (text_fact("Checkpoint", &format!("Number {}, over {}", grouped(checkpoint.number), counted(checkpoint.tree_size, "record"))))
+            (text_fact("Checkpoint", &format!("Number {}, over {}", format_thousands(checkpoint.number), pluralize(checkpoint.tree_size, "record"))))
             (fact("Signed", &time::render_time(checkpoint.at.0)))
             (fact("Merkle root", &html! { code { (checkpoint.root) } }))
             (fact("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))

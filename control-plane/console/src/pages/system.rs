@@ -3,13 +3,13 @@
 use axum::Extension;
 use maud::{Markup, html};
 use serde_json::Value;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 use writ_proto::v1;
 
 use crate::error::PageResult;
 use crate::user::{CurrentUser, READERS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{self, Page, Tone, badge, counted, live_region, time};
+use crate::view::{self, Page, Tone, badge, live_region, pluralize, time};
 
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
@@ -92,7 +92,7 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
                 td { (Excerpt(&node.software_version, 40)) }
                 // The last report of a disconnected edge is not its current state.
                 @for count in [node.sessions, node.held_statements].into_iter().filter(|_| is_edge) {
-                    td.number { @if node.connected { (grouped(count)) } @else { "Unknown" } }
+                    td.number { @if node.connected { (format_thousands(count)) } @else { "Unknown" } }
                 }
             }
         }
@@ -122,7 +122,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
                 td { @match (member.unresponsive, member.entries_behind) {
                     (true, _) => (badge(Tone::Bad, "Not answering")),
                     (_, 0) => (badge(Tone::Good, "Up to date")),
-                    (_, behind) => (badge(Tone::Warning, &format!("Behind by {}", grouped(behind)))),
+                    (_, behind) => (badge(Tone::Warning, &format!("Behind by {}", format_thousands(behind)))),
                 } }
                 td { @if member.id == status.leader { "Leader" } @else if member.voter { "Voter" } @else { "Learner" } }
                 td.wide { (Untrusted(&member.address)) }
@@ -139,7 +139,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
             @if status.two_administrators { (badge(Tone::Good, "On")) " Open groups: " (open_groups.unwrap_or("none".to_owned())) "." }
             @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
         }
-        p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.last_event_in_lake)) "." }
+        p.hint { "The event log has " (pluralize(status.last_event, "event")) ". The lake has recorded " (format_thousands(status.last_event_in_lake)) "." }
     })
 }
 

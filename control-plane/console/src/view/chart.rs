@@ -1,7 +1,7 @@
 //! Draws charts as inline SVG. Labels are HTML, so that they do not scale with the drawing.
 
 use maud::{Markup, html};
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
 
 use super::{Tone, time};
 
@@ -27,7 +27,7 @@ impl ChartColumn {
         let parts: Vec<String> = self
             .segments
             .iter()
-            .map(|(label, _, value)| format!("{label} {}", grouped(*value)))
+            .map(|(label, _, value)| format!("{label} {}", format_thousands(*value)))
             .collect();
         let rectangles = self.segments.iter().filter(|(_, _, value)| *value > 0).map(|(_, tone, value)| {
             // A single denial among thousands of statements must stay visible.
@@ -55,7 +55,7 @@ pub(crate) fn draw_stacked_columns(description: &str, columns: &[ChartColumn]) -
     let width = columns.len() * COLUMN_WIDTH;
     html! {
         .chart {
-            .axis aria-hidden="true" { span { (grouped(maximum)) } span { (grouped(maximum / 2)) } span { "0" } }
+            .axis aria-hidden="true" { span { (format_thousands(maximum)) } span { (format_thousands(maximum / 2)) } span { "0" } }
             svg role="img" aria-label=(description) viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" {
                 @for y in [0, HEIGHT / 2, HEIGHT] { line x1="0" x2=(width) y1=(y) y2=(y) {} }
                 @for (index, column) in columns.iter().enumerate().filter(|(_, it)| it.total() > 0) { (column.draw(index, maximum)) }

@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
 use sha2::{Digest, Sha256};
-pub(crate) use writ_model::text::counted;
-use writ_model::text::grouped;
+use writ_model::text::format_thousands;
+pub(crate) use writ_model::text::pluralize;
 
 use self::text::Untrusted;
 
@@ -170,7 +170,7 @@ pub(crate) fn empty_state(title: &str, advice: &str) -> Markup {
 
 /// Renders a number that links to the records behind it.
 pub(crate) fn count_link(count: u64, url: &str) -> Markup {
-    html! { a.count.zero[count == 0] href=(url) { (grouped(count)) } }
+    html! { a.count.zero[count == 0] href=(url) { (format_thousands(count)) } }
 }
 
 /// Renders a labelled drop-down list. Each option has a value and a label.

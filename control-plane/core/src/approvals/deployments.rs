@@ -8,7 +8,7 @@ use writ_model::approval::deployment::{
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::PURPOSE_BYTES_MAX;
-use writ_model::delegation::untrusted_text::is_marker;
+use writ_model::delegation::untrusted_text::is_trust_marker;
 use writ_model::{
     ApprovalId, BindingDigest, DatabaseName, Delegation, DelegationAmounts, DurationMs,
     EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
@@ -328,8 +328,11 @@ fn decide_report(
                 && (it.tag.is_some() || it.source == ClassificationSource::Override)
         })
     };
-    let copies =
-        report.copies.iter().filter(|(column, tag)| is_open(column) && !is_marker(tag)).cloned();
+    let copies = report
+        .copies
+        .iter()
+        .filter(|(column, tag)| is_open(column) && !is_trust_marker(tag))
+        .cloned();
     let tagged = |(column, tag)| Event::ClassificationOverridden {
         database: database.clone(),
         classification: ColumnClassification {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::approval::impact::{RowCounts, display_name};
-use writ_model::text::{counted, grouped, identifier};
+use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
 use super::approval::ApprovalRequest;
@@ -88,21 +88,21 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     if let Some(template) = &request.template {
         return format!(
             "allow up to {} per hour for {}",
-            counted(template.runs_per_hour.into(), "run"),
+            pluralize(template.runs_per_hour.into(), "run"),
             template.lifetime.describe()
         );
     }
     let limit =
         request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured_row_counts(request));
     if let Some((kind, rows, others)) = measured_change(request, limit) {
-        return format!("{kind} up to {}{others}", counted(rows, "row"));
+        return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
     match (&request.ahead, estimated_row_change(request)) {
         (Some(_), _) => "allow this change".to_owned(),
         (None, Some((kind, rows))) => {
             format!(
                 "{kind} about {} {}{}",
-                grouped(rows),
+                format_thousands(rows),
                 row_or_rows(rows),
                 cascade_clause(request)
             )
@@ -126,15 +126,16 @@ fn describe_action(request: &ApprovalRequest) -> String {
     if let Some((_, rows, others)) = measured_change(request, measured_row_counts(request)) {
         return format!(
             "{keywords} {} in {}{others}",
-            counted(rows, "row"),
+            pluralize(rows, "row"),
             format_tables(&written)
         );
     }
     if let Some((_, rows)) = estimated_row_change(request) {
         // The table's size is older than the estimate, and may be smaller.
         let total = request.table_rows.filter(|total| *total >= rows);
-        let share = total.map(|total| format!(" of {}", grouped(total))).unwrap_or_default();
-        let (count, noun) = (grouped(rows), row_or_rows(total.unwrap_or(rows)));
+        let share =
+            total.map(|total| format!(" of {}", format_thousands(total))).unwrap_or_default();
+        let (count, noun) = (format_thousands(rows), row_or_rows(total.unwrap_or(rows)));
         return format!(
             "{keywords} about {count}{share} {noun} in {}{}",
             format_tables(&written),
@@ -179,8 +180,9 @@ fn measured_change<'r>(
             (direct.saturating_add(own), rest.saturating_add(rows.total().saturating_sub(direct)));
         others.extend((rows.total() > direct).then_some(table));
     }
-    let others = (rest > 0)
-        .then(|| format!(" and change {} more in {}", grouped(rest), format_tables(&others)));
+    let others = (rest > 0).then(|| {
+        format!(" and change {} more in {}", format_thousands(rest), format_tables(&others))
+    });
     (written.len() == 1 && kind != "merge")
         .then(|| (kind.as_str(), own, others.unwrap_or_default()))
 }
@@ -211,8 +213,8 @@ fn table_names(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
     let columns = request.columns.iter().filter(|column| column.written == written);
     let distinct: BTreeSet<_> = columns.map(|column| (&column.schema, &column.relation)).collect();
     let qualified = |(schema, table): (&String, &String)| match schema.as_str() {
-        "public" => identifier(table),
-        _ => format!("{}.{}", identifier(schema), identifier(table)),
+        "public" => display_identifier(table),
+        _ => format!("{}.{}", display_identifier(schema), display_identifier(table)),
     };
     distinct.into_iter().map(qualified).collect()
 }

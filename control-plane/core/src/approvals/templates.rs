@@ -51,7 +51,7 @@ pub(super) fn run_refusal(
 ) -> Result<Option<&'static str>, Refusal> {
     let runs =
         approval.seats.iter().filter(|seat| seat.who.place.is_some() && is_recent_run(seat, at));
-    Ok(if !template.is_for(&state.resolve_requester(request, at)?) {
+    Ok(if !template.is_usable_by(&state.resolve_requester(request, at)?) {
         Some("the template is for other principals")
     } else if runs.count() >= template.runs_per_hour as usize {
         Some("the template has reached its number of runs per hour")

@@ -85,7 +85,7 @@ fn check_details(request: &ApprovalRequest) -> Result<(), Refusal> {
             "each step of an approval needs approvers and a quorum of 1 to 16".to_owned(),
         ));
     }
-    template.as_deref().map_or(Ok(()), Template::check).map_err(Refusal::Invalid)?;
+    template.as_deref().map_or(Ok(()), Template::validate).map_err(Refusal::Invalid)?;
     let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
     check_size(NAMES_BYTES_MAX, "its impact report", details.len())
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{
-    TRUSTED_TEXT, UNTRUSTED_TEXT, is_marker, is_untrusted,
+    TRUSTED_TEXT, UNTRUSTED_TEXT, is_trust_marker, is_untrusted,
 };
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
@@ -65,7 +65,7 @@ impl ClassifiedColumns {
         let split = |entry: ColumnClassification| {
             let ColumnRef { relation, column, .. } = &entry.column;
             let untrusted = is_untrusted(relation, column, entry.tag.as_ref());
-            if !entry.tag.as_ref().is_some_and(is_marker) {
+            if !entry.tag.as_ref().is_some_and(is_trust_marker) {
                 return (entry, untrusted);
             }
             let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
@@ -137,7 +137,7 @@ pub(crate) fn decide_report(
     // epoch.
     let is_known = |known: &ClassifiedColumns| {
         let mut both = known.detected.iter().zip(&columns);
-        known.detected.len() == columns.len() && both.all(|(old, new)| old.means_the_same(new))
+        known.detected.len() == columns.len() && both.all(|(old, new)| old.is_equivalent_to(new))
     };
     if state.classifications.get(&key).is_some_and(is_known) {
         return Ok(Vec::new());
@@ -225,7 +225,7 @@ pub(crate) fn decide_override(
         check_column_exists(state, database, column)?;
         tag.map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
     }
-    if tag.is_some_and(is_marker) {
+    if tag.is_some_and(is_trust_marker) {
         check_mask_preserved(state, database, column)?;
     }
     override_events(state, database, column, tag, reason)
@@ -239,7 +239,7 @@ fn check_mask_preserved(
 ) -> Result<(), Refusal> {
     let overrides = state.classifications.get(database).into_iter().flat_map(|it| &*it.overrides);
     let mut tags = overrides.filter(|it| it.column == *column).filter_map(|it| it.tag.as_ref());
-    tags.find(|tag| !is_marker(tag)).map_or(Ok(()), |tag| {
+    tags.find(|tag| !is_trust_marker(tag)).map_or(Ok(()), |tag| {
         Err(Refusal::Conflict(format!(
             "{column} is masked because of its manual tag {tag}, which this tag would replace; reset the column first if that is intended"
         )))

@@ -4,7 +4,7 @@ use writ_model::config::{
     CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
     SHARED_CONNECTIONS_MAX, UpstreamTls,
 };
-use writ_model::database_reference::{self, ReferenceError, qualified};
+use writ_model::database_reference::{self, ReferenceError, qualified_name};
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
@@ -98,7 +98,7 @@ pub(crate) fn apply_database_set(
     database: &Database,
     key: Option<&DatabaseKey>,
 ) {
-    let key = key.cloned().unwrap_or_else(|| DatabaseKey::of_first(&database.name));
+    let key = key.cloned().unwrap_or_else(|| DatabaseKey::from_unique_name(&database.name));
     state.databases.insert(key, database.clone());
 }
 
@@ -129,8 +129,8 @@ impl ControlState {
         environment: &EnvironmentName,
         name: &DatabaseName,
     ) -> Option<(DatabaseKey, &Database)> {
-        let later = qualified(environment.as_str(), name.as_str()).parse().ok();
-        [DatabaseKey::of_first(name)].into_iter().chain(later).find_map(|key| {
+        let later = qualified_name(environment.as_str(), name.as_str()).parse().ok();
+        [DatabaseKey::from_unique_name(name)].into_iter().chain(later).find_map(|key| {
             let database = self.databases.get(&key)?;
             (database.environment == *environment && database.name == *name)
                 .then_some((key, database))
@@ -156,9 +156,10 @@ impl ControlState {
 }
 
 fn check_limited_login(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
-    let Some(login) = database.limited(kind) else { return Ok(()) };
+    let Some(login) = database.limited_login(kind) else { return Ok(()) };
     let is_shared = |other: LoginKind| {
-        other != kind && database.limited(other).is_some_and(|it| it.username == login.username)
+        other != kind
+            && database.limited_login(other).is_some_and(|it| it.username == login.username)
     };
     let what = format!("the {}", kind.as_str());
     let problem = if login.username.is_empty() || login.username == database.username {
@@ -237,7 +238,7 @@ fn new_database_key(state: &ControlState, database: &Database) -> Result<Databas
         ))
     };
     let later: DatabaseKey =
-        qualified(database.environment.as_str(), name).parse().map_err(|_| invalid())?;
+        qualified_name(database.environment.as_str(), name).parse().map_err(|_| invalid())?;
     if name.contains('/') || state.databases.contains_key(&later) {
         return Err(invalid());
     }
@@ -246,5 +247,5 @@ fn new_database_key(state: &ControlState, database: &Database) -> Result<Databas
         return Ok(later);
     }
     confusable_names::check_distinct(name, names())?;
-    Ok(DatabaseKey::of_first(&database.name))
+    Ok(DatabaseKey::from_unique_name(&database.name))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, Environment};
-use writ_model::text::counted;
+use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
 use super::classes::{count_protective_tags, needs_second_admin, override_tag};
@@ -166,7 +166,7 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::DatabaseRemoved { name } => {
             let effect =
                 Effect::for_object(format!("database {name}"), state.databases.get(name), None);
-            let tags = counted(count_protective_tags(state, name) as u64, "manual tag");
+            let tags = pluralize(count_protective_tags(state, name) as u64, "manual tag");
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
         Event::EnvironmentSet { environment } => set_environment_effect(state, environment),
@@ -201,7 +201,7 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
 fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<String> {
     // The lifetime is rounded, because it starts again at that time.
     let valid = |end: Timestamp| {
-        format!("valid for up to {}", counted(end.since(at).0.div_ceil(DAY_MS).max(1), "day"))
+        format!("valid for up to {}", pluralize(end.since(at).0.div_ceil(DAY_MS).max(1), "day"))
     };
     Some(match event {
         Event::TokenIssued { token } => format!(

@@ -57,7 +57,7 @@ fn propagated_tags_for(
     tagged: &[(&str, &str)],
 ) -> Vec<String> {
     let catalog = Catalog::new(150_000, tables.to_vec(), vec![]);
-    let catalog = catalog.with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
+    let catalog = catalog.with_implicit_code(ImplicitCode { keys, ..ImplicitCode::default() });
     let columns = tables.iter().flat_map(|t| t.columns.iter().map(move |c| (t, c)));
     let mut findings: Vec<ColumnClassification> = columns
         .map(|(t, c)| {

@@ -131,7 +131,7 @@ fn triggers_that_read_masked(
     };
     let triggers = catalog.hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
     let functions = triggers.filter_map(|hook| catalog.function_by_oid(hook.function));
-    let body = |oid| catalog.body(oid).and_then(|it| it.body.as_deref());
+    let body = |oid| catalog.function_body(oid).and_then(|it| it.body.as_deref());
     functions
         .filter(|it| !it.security_definer && body(it.oid).is_some_and(reads_masked))
         .map(|it| format!("{}.{}", it.schema, it.name))

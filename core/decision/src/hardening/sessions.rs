@@ -73,7 +73,8 @@ impl LimitedRoles {
         kind: LoginKind,
         facts: &StatementFacts,
     ) -> Option<Denial> {
-        let (role, privileges) = (&database.limited(kind)?.username, self.privileges.get(&kind)?);
+        let (role, privileges) =
+            (&database.limited_login(kind)?.username, self.privileges.get(&kind)?);
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
                 row_mismatch_reason(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
@@ -102,7 +103,7 @@ pub fn masks_all_sensitive(masks: &ColumnMasks, sensitive: &[ColumnSensitivity])
         let masked = masks.relation(&column.schema, &column.relation);
         masked.is_some_and(|masked| masked.contains_key(&column.column))
     };
-    !masks.matches_any() && sensitive.iter().all(is_masked)
+    !masks.may_match_any() && sensitive.iter().all(is_masked)
 }
 
 /// Returns true if the writer role lacks the rights for a statement.

@@ -1,6 +1,6 @@
 //! Formats numbers and untrusted text for the report. Invisible characters are escaped and long values are truncated.
 
-pub(super) use writ_model::text::grouped;
+pub(super) use writ_model::text::format_thousands;
 use writ_model::text::is_visible;
 
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ pub(super) fn truncate_escaped(text: &str) -> String {
 
 pub(super) fn pluralize(number: usize, one: &str, many: &str) -> String {
     let number = number as u64;
-    format!("{} {}", grouped(number), if number == 1 { one } else { many })
+    format!("{} {}", format_thousands(number), if number == 1 { one } else { many })
 }
 
 pub(super) fn format_name_list<'t>(all: impl Iterator<Item = &'t SharedStr>) -> String {
@@ -52,6 +52,9 @@ mod tests {
     fn formatting_escapes_invisible_characters_truncates_text_and_groups_digits() {
         assert_eq!(escape_invisible("a\u{202e}gpj\u{0}é日"), "a\\u{202e}gpj\\u{0}é日");
         assert_eq!(truncate_escaped(&"x".repeat(1_000_000)).chars().count(), CHARS_MAX + 1);
-        assert_eq!((grouped(0), grouped(1_234_567)), ("0".to_owned(), "1,234,567".to_owned()));
+        assert_eq!(
+            (format_thousands(0), format_thousands(1_234_567)),
+            ("0".to_owned(), "1,234,567".to_owned())
+        );
     }
 }

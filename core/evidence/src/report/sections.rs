@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::formatting::{grouped, truncate_escaped};
+use super::formatting::{format_thousands, truncate_escaped};
 use super::{
     ContentBlock, ReportTable, Section, TableCell, TableRow, TextSpan, TextStyle, plain_text,
     result_span, styled_span,
@@ -70,7 +70,7 @@ fn link_span(text: &str, to: String) -> TextSpan {
 
 fn overflow_note(total: usize) -> Option<String> {
     let more = total.saturating_sub(ITEMS_SHOWN_MAX);
-    (more > 0).then(|| format!("{} more in results.json", grouped(more as u64)))
+    (more > 0).then(|| format!("{} more in results.json", format_thousands(more as u64)))
 }
 
 /// Lists the user, time and object of each item that tests of these kinds found.
@@ -107,7 +107,7 @@ fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
                 ],
             },
             TableCell {
-                text: plain_text(grouped(found.cases)),
+                text: plain_text(format_thousands(found.cases)),
                 notes: vec![plain_text(description.population)],
             },
             TableCell {
@@ -246,12 +246,15 @@ fn verification_section(evidence: &Evidence) -> Section {
         |text: String| styled_span(TextStyle::Plain, text),
         |text: &str| styled_span(TextStyle::Code, text),
     );
-    let (whole, bare, partial) =
-        (grouped(counts.complete), grouped(counts.stripped), grouped(counts.redacted));
+    let (whole, bare, partial) = (
+        format_thousands(counts.complete),
+        format_thousands(counts.stripped),
+        format_thousands(counts.redacted),
+    );
     let records = vec![
         say(format!("The records are verified against checkpoint {} of audit log ", last.number)),
         code(&last.lake),
-        say(format!(": {} records, Merkle root ", grouped(last.tree_size))),
+        say(format!(": {} records, Merkle root ", format_thousands(last.tree_size))),
         code(&last.root.to_string()),
         say(", signed with key ".to_owned()),
         code(&seals.last.key.0),

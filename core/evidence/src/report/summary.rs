@@ -1,6 +1,6 @@
 //! Page 1 of the report: identification, conclusion and summary of results.
 
-use super::formatting::{format_name_list, grouped, pluralize};
+use super::formatting::{format_name_list, format_thousands, pluralize};
 use super::{RichText, SummaryField, TextStyle, plain_text, result_span, styled_span};
 use crate::checks::TestKind;
 use crate::evidence::{ConnectionTotals, Evidence, TestResult, TestStatus};
@@ -103,7 +103,8 @@ fn describe_completeness(evidence: &Evidence) -> RichText {
     if !evidence.integrity_errors.is_empty() {
         return vec![styled_span(TextStyle::Bad, "Unknown: the audit log failed verification.")];
     }
-    let records = grouped(evidence.checkpoints.end_index() - evidence.checkpoints.start_index());
+    let records =
+        format_thousands(evidence.checkpoints.end_index() - evidence.checkpoints.start_index());
     let sources = pluralize(evidence.tables.streams.len(), "source", "sources");
     let signed = format!(". Signed checkpoints cover {records} audit records from {sources}.");
     let gaps = evidence.completeness_gaps().join("; ");
@@ -125,8 +126,8 @@ fn describe_direct_access(evidence: &Evidence) -> RichText {
         Some(ConnectionTotals { counted_by_server: counted, opened_by_edges: through, .. }) => {
             format!(
                 " in the test for connections that bypassed Writ. On reconciled days, the databases counted {} connections and Writ opened {}.",
-                grouped(counted),
-                grouped(through)
+                format_thousands(counted),
+                format_thousands(through)
             )
         }
         None => " in the test for connections that bypassed Writ. No day could be reconciled."
@@ -184,8 +185,10 @@ fn describe_erased_sql(evidence: &Evidence) -> RichText {
     if !evidence.options.with_text || evidence.counts.stripped == 0 {
         return Vec::new();
     }
-    let records =
-        format!("Records without SQL text and values: {}", grouped(evidence.counts.stripped));
+    let records = format!(
+        "Records without SQL text and values: {}",
+        format_thousands(evidence.counts.stripped)
+    );
     let advice = ". Compare this number with the erasure orders in the audit log (table `erasures`); this report does not verify it.";
     vec![styled_span(TextStyle::Look, records), styled_span(TextStyle::Plain, advice)]
 }

@@ -36,10 +36,10 @@ pub struct TemporaryMembership {
 }
 
 impl Principal {
-    /// Returns true for a service that is in observe mode, or was until recently. [`Actor::at`] removes
+    /// Returns true for a service that is in observe mode, or was until recently. [`Actor::with_groups_at`] removes
     /// memberships that have ended.
     #[must_use]
-    pub fn is_observed(&self) -> bool {
+    pub fn is_in_observe_mode(&self) -> bool {
         self.id.kind() == PrincipalKind::Service
             && self.temporary.iter().any(|it| it.group.as_str() == OBSERVE_GROUP)
     }
@@ -53,13 +53,13 @@ impl Principal {
 impl Actor {
     /// Returns the actor with the groups that it has at `now`, including temporary ones.
     #[must_use]
-    pub fn at(mut self, now: Timestamp) -> Self {
+    pub fn with_groups_at(mut self, now: Timestamp) -> Self {
         self.principal.join_temporary_groups(now);
         self.chain.iter_mut().for_each(|principal| principal.join_temporary_groups(now));
         self
     }
 
-    /// Returns true if a membership that [`Actor::at`] added has ended by `now`.
+    /// Returns true if a membership that [`Actor::with_groups_at`] added has ended by `now`.
     #[inline]
     #[must_use]
     pub fn has_lost_access(&self, now: Timestamp) -> bool {

@@ -45,7 +45,7 @@ pub struct DeploymentAllowance {
 impl DeploymentAllowance {
     /// Returns true if the deployment may destroy a table, or the given column of it.
     #[must_use]
-    pub fn covers(&self, schema: &str, table: &str, column: Option<&str>) -> bool {
+    pub fn allows_drop(&self, schema: &str, table: &str, column: Option<&str>) -> bool {
         let path: Vec<&str> = [schema, table].into_iter().chain(column).collect();
         let starts = |parts: &[&str], path: &[&str]| {
             parts.len() <= path.len()
@@ -137,7 +137,7 @@ pub struct DeploymentReport {
 impl DeploymentReport {
     /// Adds the report of another edge, and cuts each list of lines off at [`REPORT_LINES_MAX`].
     pub fn merge(&mut self, other: Self) {
-        fn add<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
+        fn extend_capped<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
             let mut more = more.into_iter();
             all.extend(more.by_ref().take(REPORT_LINES_MAX.saturating_sub(all.len())));
             more.any(|it| !all.contains(&it))
@@ -146,23 +146,24 @@ impl DeploymentReport {
         // A copy that is left out would stay unmasked.
         self.copies.extend(copies);
         self.truncated |= truncated
-            | add(&mut self.schema, schema)
-            | add(&mut self.code, code)
-            | add(&mut self.classified, classified)
-            | role_problems.is_some_and(|it| add(self.role_problems.get_or_insert_default(), it));
+            | extend_capped(&mut self.schema, schema)
+            | extend_capped(&mut self.code, code)
+            | extend_capped(&mut self.classified, classified)
+            | role_problems
+                .is_some_and(|it| extend_capped(self.role_problems.get_or_insert_default(), it));
     }
 
     /// Returns the report as titled lists of lines.
     #[must_use]
     pub fn sections(&self) -> Vec<(&'static str, Vec<&str>)> {
-        fn lines<'r>(all: &'r BTreeSet<String>, otherwise: &'r str) -> Vec<&'r str> {
+        fn lines_or_placeholder<'r>(all: &'r BTreeSet<String>, otherwise: &'r str) -> Vec<&'r str> {
             if all.is_empty() { vec![otherwise] } else { all.iter().map(String::as_str).collect() }
         }
-        let roles = self.role_problems.as_ref().map(|it| lines(it, "no problems"));
+        let roles = self.role_problems.as_ref().map(|it| lines_or_placeholder(it, "no problems"));
         let all = [
-            ("Schema changes", lines(&self.schema, "none")),
-            ("Stored code", lines(&self.code, "no changes")),
-            ("Newly classified", lines(&self.classified, "none")),
+            ("Schema changes", lines_or_placeholder(&self.schema, "none")),
+            ("Stored code", lines_or_placeholder(&self.code, "no changes")),
+            ("Newly classified", lines_or_placeholder(&self.classified, "none")),
             ("Role check", roles.unwrap_or(vec!["the database has no limited roles"])),
         ];
         all.into_iter()
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn may_drop_names_tables_and_columns() {
+    fn may_drop_patterns_cover_only_the_named_tables_and_columns() {
         for (pattern, column, expected) in [
             ("orders", None, true),
             ("orders", Some("note"), true),
@@ -197,7 +198,7 @@ mod tests {
             let allowance =
                 DeploymentAllowance { may_drop: vec![pattern.to_owned()], may_grant: false };
             assert_eq!(
-                allowance.covers("shop", "orders", column),
+                allowance.allows_drop("shop", "orders", column),
                 expected,
                 "{pattern} {column:?}"
             );

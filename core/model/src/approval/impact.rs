@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::{counted, identifier};
+use crate::text::{display_identifier, pluralize};
 
 /// The maximum number of entries in each list of a report.
 pub const ENTRIES_MAX: usize = 100;
@@ -84,7 +84,7 @@ impl RowChanges {
         self.inserted.saturating_add(self.updated).saturating_add(self.deleted)
     }
 
-    fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+    fn combine_counts(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             inserted: with(self.inserted, other.inserted),
             updated: with(self.updated, other.updated),
@@ -99,7 +99,7 @@ impl RowChanges {
             [(self.inserted, "inserted"), (self.updated, "updated"), (self.deleted, "deleted")];
         let some = all.into_iter().filter(|(rows, _)| *rows > 0);
         let parts: Vec<_> =
-            some.map(|(rows, how)| format!("{} {how}", counted(rows, "row"))).collect();
+            some.map(|(rows, how)| format!("{} {how}", pluralize(rows, "row"))).collect();
         if parts.is_empty() { "no rows changed".to_owned() } else { parts.join(", ") }
     }
 }
@@ -112,15 +112,15 @@ pub struct RowCounts(pub BTreeMap<String, RowChanges>);
 impl RowCounts {
     /// Returns the changes of one table.
     #[must_use]
-    pub fn of(&self, table: &str) -> RowChanges {
+    pub fn for_table(&self, table: &str) -> RowChanges {
         self.0.get(table).copied().unwrap_or_default()
     }
 
     /// Returns the changes that go beyond `other`.
     #[must_use]
-    pub fn beyond(&self, other: &Self) -> Self {
+    pub fn excess_over(&self, other: &Self) -> Self {
         let rest = self.0.iter().map(|(table, rows)| {
-            (table.clone(), rows.combine(other.of(table), u64::saturating_sub))
+            (table.clone(), rows.combine_counts(other.for_table(table), u64::saturating_sub))
         });
         Self(rest.filter(|(_, rows)| rows.total() > 0).collect())
     }
@@ -128,13 +128,13 @@ impl RowCounts {
     /// Returns true if no table has more inserts, updates or deletes than in `limit`.
     #[must_use]
     pub fn is_within(&self, limit: &Self) -> bool {
-        self.beyond(limit).0.is_empty()
+        self.excess_over(limit).0.is_empty()
     }
 
     /// Raises each count to at least that in `other`.
     pub fn raise_to(&mut self, other: &Self) {
         for (table, rows) in &other.0 {
-            self.0.insert(table.clone(), self.of(table).combine(*rows, u64::max));
+            self.0.insert(table.clone(), self.for_table(table).combine_counts(*rows, u64::max));
         }
     }
 }
@@ -157,7 +157,7 @@ impl Default for RowMargin {
 impl RowMargin {
     /// Returns the limit for `measured`. A count of 0 gets a margin only where `own` is not 0.
     #[must_use]
-    pub fn limit(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
+    pub fn limit_for(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
         let widened = |rows: u64, own: u64| match (rows, own) {
             (0, 0) => 0,
             _ => rows.saturating_add(
@@ -165,8 +165,9 @@ impl RowMargin {
             ),
         };
         let tables = measured.0.keys().chain(own.0.keys());
-        let limits =
-            tables.map(|table| (table.clone(), measured.of(table).combine(own.of(table), widened)));
+        let limits = tables.map(|table| {
+            (table.clone(), measured.for_table(table).combine_counts(own.for_table(table), widened))
+        });
         RowCounts(limits.filter(|(_, rows)| rows.total() > 0).collect())
     }
 }
@@ -224,7 +225,7 @@ pub struct Impact {
     pub truncated: bool,
 }
 
-fn cut<T: Ord>(entries: &mut BTreeSet<T>) -> bool {
+fn truncate_entries<T: Ord>(entries: &mut BTreeSet<T>) -> bool {
     let is_long = entries.len() > ENTRIES_MAX;
     *entries = std::mem::take(entries).into_iter().take(ENTRIES_MAX).collect();
     is_long
@@ -234,14 +235,17 @@ fn cut<T: Ord>(entries: &mut BTreeSet<T>) -> bool {
 #[must_use]
 pub fn display_name(name: &str) -> String {
     let parts = name.strip_prefix("public.").unwrap_or(name).splitn(3, '.');
-    parts.map(identifier).collect::<Vec<_>>().join(".")
+    parts.map(display_identifier).collect::<Vec<_>>().join(".")
 }
 
 impl Impact {
     /// Cuts each list off at [`ENTRIES_MAX`].
     pub fn truncate(&mut self) {
         let Self { writes, views, flows, locks, .. } = self;
-        self.truncated |= cut(writes) | cut(views) | cut(flows) | cut(locks);
+        self.truncated |= truncate_entries(writes)
+            | truncate_entries(views)
+            | truncate_entries(flows)
+            | truncate_entries(locks);
     }
 
     /// Returns the counts of the dry run, if it has measured any.
@@ -280,7 +284,10 @@ impl Impact {
         let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
         let all = [
             ("Dry run", self.dry_run_lines()),
-            ("Limit", self.limit.as_ref().map(|it| self.count_lines(it)).unwrap_or_default()),
+            (
+                "Limit",
+                self.limit.as_ref().map(|it| self.describe_row_counts(it)).unwrap_or_default(),
+            ),
             ("Writes", self.writes.iter().map(write).collect()),
             ("Dependent views", self.views.iter().map(view).collect()),
             ("Sensitive data", self.flows.iter().map(flow).collect()),
@@ -296,11 +303,11 @@ impl Impact {
             Some(DryRunResult::NotMeasured { reason }) => {
                 vec![format!("not measured, so an approval has no row limit: {reason}")]
             }
-            Some(DryRunResult::Measured { tables }) => self.count_lines(tables),
+            Some(DryRunResult::Measured { tables }) => self.describe_row_counts(tables),
         }
     }
 
-    fn count_lines(&self, counts: &RowCounts) -> Vec<String> {
+    fn describe_row_counts(&self, counts: &RowCounts) -> Vec<String> {
         if counts.0.is_empty() {
             return vec![RowChanges::default().describe()];
         }
@@ -334,7 +341,8 @@ mod tests {
     #[test]
     fn the_margin_is_a_tenth_and_at_least_ten_rows() {
         for (measured, limit) in [(0, 10), (40, 50), (2_000, 2_200)] {
-            let found = RowMargin::default().limit(&counts("a", 0, measured), &counts("a", 0, 1));
+            let found =
+                RowMargin::default().limit_for(&counts("a", 0, measured), &counts("a", 0, 1));
             assert_eq!(found, counts("a", 0, limit));
         }
     }

@@ -92,16 +92,16 @@ impl GrantBinding {
     /// encoding.
     #[must_use]
     pub fn digest(&self) -> BindingDigest {
-        BindingDigest(self.hash(b"writ binding v2", Some(&self.session)))
+        BindingDigest(self.hash_fields(b"writ binding v2", Some(&self.session)))
     }
 
     /// Returns the digest of all fields except the session.
     #[must_use]
-    pub fn joint_digest(&self) -> JointDigest {
-        JointDigest(self.hash(b"writ joint binding v2", None))
+    pub fn digest_without_session(&self) -> JointDigest {
+        JointDigest(self.hash_fields(b"writ joint binding v2", None))
     }
 
-    fn hash(&self, what: &[u8], session: Option<&SessionId>) -> [u8; 32] {
+    fn hash_fields(&self, what: &[u8], session: Option<&SessionId>) -> [u8; 32] {
         let mut hash = Sha256::new();
         let mut field = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_changes_the_digest() {
+    fn every_grant_binding_field_changes_the_digest() {
         let base = binding();
         let changes: Vec<fn(&mut GrantBinding)> = vec![
             |b| b.principal = "user:eve".parse().expect("id"),
@@ -174,13 +174,13 @@ mod tests {
             let mut other = base.clone();
             change(&mut other);
             assert_ne!(base.digest(), other.digest(), "{other:?}");
-            let joint = base.joint_digest() == other.joint_digest();
+            let joint = base.digest_without_session() == other.digest_without_session();
             assert_eq!(joint, base.session != other.session, "only the session: {other:?}");
         }
     }
 
     #[test]
-    fn fields_cannot_flow_into_each_other() {
+    fn moving_bytes_between_adjacent_binding_fields_changes_the_digest() {
         let mut a = binding();
         let mut b = binding();
         a.role = "ab".into();

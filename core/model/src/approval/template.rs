@@ -78,7 +78,7 @@ fn check_name(name: &str) -> Result<(), String> {
 
 impl Template {
     /// Checks the names and the limits. The error says what to correct.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), String> {
         [&self.name].into_iter().chain(&self.parameters).try_for_each(|name| check_name(name))?;
         let users = self.groups.len() + self.principals.len();
         let distinct: BTreeSet<&String> = self.parameters.iter().collect();
@@ -108,7 +108,7 @@ impl Template {
 
     /// Returns true if the actor, and every principal that it acts for, may use the template.
     #[must_use]
-    pub fn is_for(&self, actor: &Actor) -> bool {
+    pub fn is_usable_by(&self, actor: &Actor) -> bool {
         let is_listed = |one: &Principal| {
             self.principals.contains(&one.id) || !self.groups.is_disjoint(&one.groups)
         };
@@ -117,7 +117,7 @@ impl Template {
 
     /// Returns the groups and principals that may use the template, separated by commas.
     #[must_use]
-    pub fn users(&self) -> String {
+    pub fn describe_users(&self) -> String {
         let groups = self.groups.iter().map(ToString::to_string);
         groups.chain(self.principals.iter().map(ToString::to_string)).collect::<Vec<_>>().join(", ")
     }

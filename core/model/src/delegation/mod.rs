@@ -56,7 +56,7 @@ impl DelegationAmounts {
 
     /// Returns the part of this budget that remains after `used`.
     #[must_use]
-    pub fn minus(self, used: Self) -> Self {
+    pub fn remaining_after(self, used: Self) -> Self {
         Self {
             rows: self.rows.saturating_sub(used.rows),
             bytes: self.bytes.saturating_sub(used.bytes),
@@ -89,10 +89,10 @@ impl DelegationId {
     #[must_use]
     pub fn counter(&self, meter: DelegationMeter<'_>) -> UsageCounter {
         let rule = match meter {
-            DelegationMeter::Output => self.rule(&[]),
-            DelegationMeter::RowsChanged => self.rule(&[ROWS_CHANGED]),
-            DelegationMeter::Statements => self.rule(&[STATEMENTS]),
-            DelegationMeter::Read(tag) => self.rule(&[READ, tag.as_str()]),
+            DelegationMeter::Output => self.budget_rule_id(&[]),
+            DelegationMeter::RowsChanged => self.budget_rule_id(&[ROWS_CHANGED]),
+            DelegationMeter::Statements => self.budget_rule_id(&[STATEMENTS]),
+            DelegationMeter::Read(tag) => self.budget_rule_id(&[READ, tag.as_str()]),
         };
         UsageCounter::Budget { rule, span: BudgetWindow::Delegation }
     }
@@ -116,7 +116,7 @@ impl Delegation {
     pub fn output_budget(&self, agent: &PrincipalId) -> Budget {
         Budget {
             principal: agent.clone(),
-            rule: self.id.rule(&[]),
+            rule: self.id.budget_rule_id(&[]),
             span: BudgetWindow::Delegation,
             rows_max: Some(self.budget.rows),
             bytes_max: Some(self.budget.bytes),

@@ -23,7 +23,7 @@ const OTHER_COLUMNS: &str = "about bio biography instruction referer referrer us
 
 /// Returns true if `tag` says who writes a column, and not what the column holds.
 #[must_use]
-pub fn is_marker(tag: &Tag) -> bool {
+pub fn is_trust_marker(tag: &Tag) -> bool {
     matches!(tag.as_str(), UNTRUSTED_TEXT | TRUSTED_TEXT)
 }
 
@@ -34,21 +34,23 @@ pub fn is_untrusted(table: &str, column: &str, marker: Option<&Tag>) -> bool {
         Some(UNTRUSTED_TEXT) => true,
         Some(TRUSTED_TEXT) => false,
         _ => {
-            let (table, column) = (words(table), words(column));
-            let is_inbound =
-                |word: &String| is_among(word, SUBMISSIONS) || is_among(word, OTHER_TABLES);
+            let (table, column) = (split_words(table), split_words(column));
+            let is_inbound = |word: &String| {
+                is_in_word_list(word, SUBMISSIONS) || is_in_word_list(word, OTHER_TABLES)
+            };
             // The last word names the content: `comment_text` is text, and `comment_id` is not.
             let Some((last, before)) = column.split_last() else { return false };
-            is_among(last, SUBMISSIONS)
-                || is_among(last, OTHER_COLUMNS)
-                || is_among(&column.concat(), OTHER_COLUMNS)
-                || (is_among(last, TEXT_COLUMNS) && table.iter().chain(before).any(is_inbound))
+            is_in_word_list(last, SUBMISSIONS)
+                || is_in_word_list(last, OTHER_COLUMNS)
+                || is_in_word_list(&column.concat(), OTHER_COLUMNS)
+                || (is_in_word_list(last, TEXT_COLUMNS)
+                    && table.iter().chain(before).any(is_inbound))
         }
     }
 }
 
 /// Splits a name in snake case or camel case into lower-case words.
-fn words(name: &str) -> Vec<String> {
+fn split_words(name: &str) -> Vec<String> {
     let (mut spaced, mut previous) = (String::new(), ' ');
     for letter in name.chars() {
         if letter.is_uppercase() && previous.is_lowercase() {
@@ -61,7 +63,7 @@ fn words(name: &str) -> Vec<String> {
 }
 
 /// Returns true if `list` has `word` or its singular.
-fn is_among(word: &str, list: &str) -> bool {
+fn is_in_word_list(word: &str, list: &str) -> bool {
     let stem = word.strip_suffix("ies");
     list.split(' ').any(|known| {
         known == word
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_identify_text_that_outsiders_write() {
+    fn untrusted_text_columns_are_recognized_by_table_and_column_name() {
         for (table, column, expected) in [
             ("support_tickets", "body", true),
             ("support_tickets", "subject", true),

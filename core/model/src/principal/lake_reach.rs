@@ -27,7 +27,7 @@ pub struct PrincipalReach {
 
 impl PrincipalReach {
     /// Returns a principal's reach, or `None` if it may read everything.
-    pub fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
+    pub fn for_principal(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
         let groups = || principal.groups.iter().map(GroupName::as_str);
         if groups().any(|group| READER_GROUPS.contains(&group)) {
             return None;

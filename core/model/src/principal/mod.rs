@@ -29,7 +29,7 @@ pub struct Principal {
     /// revocation stays invalid, even if the principal is enabled again (C6).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub token_generation: u32,
-    /// The groups that it has joined for a limited time. Some may have ended. See [`Actor::at`].
+    /// The groups that it has joined for a limited time. Some may have ended. See [`Actor::with_groups_at`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub temporary: Vec<TemporaryMembership>,
 }

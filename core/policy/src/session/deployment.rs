@@ -30,7 +30,7 @@ pub fn deployment_decision(facts: &StatementFacts, epoch: Epoch) -> Option<Decis
         verdict: Verdict::Allow,
         rules: APPROVED_RULE.parse().into_iter().collect(),
         epoch,
-        strict: facts.is_strict(),
+        strict: facts.needs_strict_audit(),
         limits: Limits::default(),
     })
 }

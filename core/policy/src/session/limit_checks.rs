@@ -51,7 +51,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "remove it; this session runs only statements that are known to be read-only",
         );
     }
-    let changes = |kind: &&StatementKind| kind.changes() || **kind == StatementKind::SetRole;
+    let changes = |kind: &&StatementKind| kind.is_modifying() || **kind == StatementKind::SetRole;
     if let Some(kind) = facts.kinds.iter().find(changes) {
         return denial(
             format!("this session is read-only by policy: {} is not allowed", kind.as_str()),

@@ -2,7 +2,7 @@
 
 use writ_model::config::Database;
 use writ_model::label::LabelText;
-use writ_model::role::{RoleAssignment, acts_as};
+use writ_model::role::{RoleAssignment, resolve_role};
 use writ_model::{
     Actor, DelegatedContext, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict,
 };
@@ -66,7 +66,7 @@ pub fn role_of(
     let person = actor.chain.split_first().filter(|_| delegated.is_some());
     let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
     let actor = person.as_ref().unwrap_or(actor);
-    match acts_as(&database.roles, actor) {
+    match resolve_role(&database.roles, actor) {
         RoleAssignment::Login => Ok(None),
         RoleAssignment::Role(role) => Ok(Some(role.to_owned())),
         RoleAssignment::Nobody => Err(Denial {

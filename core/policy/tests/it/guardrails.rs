@@ -19,7 +19,7 @@ fn limits(p: &Policies, actor: &writ_model::Actor) -> Limits {
 
 #[test]
 fn the_smallest_limit_of_all_rules_that_permit_holds() {
-    assert!(limits(&pack(), &dana()).is_none(), "control: without a rule nothing is limited");
+    assert!(limits(&pack(), &dana()).is_unlimited(), "control: without a rule nothing is limited");
     let p = with_pack(
         r#"@max_rows("1000") @max_bytes("10MB") permit (principal, action == Action::"Read", resource);
         @max_rows("200") permit (principal is Agent, action == Action::"WithoutApproval", resource);

@@ -122,7 +122,7 @@ fn harmless_statements_pass_for_people_services_and_agents() {
                     who.principal.id
                 );
                 assert_eq!(decision.epoch, Epoch(7));
-                assert_eq!(decision.strict, f.is_strict(), "{name}"); // E6
+                assert_eq!(decision.strict, f.needs_strict_audit(), "{name}"); // E6
             }
         }
     }

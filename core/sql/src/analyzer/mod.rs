@@ -227,7 +227,7 @@ impl FactCollector {
     }
 
     pub(crate) fn kind(&mut self, kind: StatementKind, clause: &ClauseContext) {
-        if !clause.planning || !kind.changes() {
+        if !clause.planning || !kind.is_modifying() {
             use StatementKind as K;
             let changes = matches!(kind, K::Insert | K::Update | K::Delete | K::Merge);
             if changes {

@@ -189,10 +189,10 @@ impl<'c> GuardScan<'c> {
             new.map(|it| it.0.clone()).chain([own.to_owned()]).collect()
         };
         let is_covered = names(&table.name, None).iter().any(|name| match column {
-            None => self.allowance.covers(&table.schema, name, None),
+            None => self.allowance.allows_drop(&table.schema, name, None),
             Some(it) => names(&it.name, Some(it.number))
                 .iter()
-                .any(|it| self.allowance.covers(&table.schema, name, Some(it))),
+                .any(|it| self.allowance.allows_drop(&table.schema, name, Some(it))),
         });
         if !is_covered {
             let suffix = column.map(|it| format!(".{}", it.name)).unwrap_or_default();
@@ -272,7 +272,8 @@ impl<'c> GuardScan<'c> {
         while let Some(table) = open.pop() {
             self.destroy(table, None);
             if truncate.behavior() == pb::DropBehavior::DropCascade && seen.insert(table.oid) {
-                let keys = self.catalog.keys(table.oid).filter(|key| key.referenced == table.oid);
+                let keys =
+                    self.catalog.constraints(table.oid).filter(|key| key.referenced == table.oid);
                 open.extend(keys.filter_map(|key| self.catalog.relation_by_oid(key.relation)));
             }
         }

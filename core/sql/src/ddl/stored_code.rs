@@ -213,7 +213,7 @@ fn is_listed(catalog: &Catalog, function: &str) -> bool {
     let Some((schema, name)) = function.split_once('.') else { return false };
     let is_overload = |function: &Function| {
         let is_operator =
-            || catalog.behind().operators.iter().any(|it| it.function == function.oid);
+            || catalog.implicit_code().operators.iter().any(|it| it.function == function.oid);
         is_of_extension(catalog, function.oid) && (is_storable(name) || is_operator())
     };
     let mut defined = catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
@@ -224,12 +224,12 @@ fn is_listed(catalog: &Catalog, function: &str) -> bool {
 }
 
 fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
-    catalog.body(function).is_some_and(|body| body.extension.is_some())
+    catalog.function_body(function).is_some_and(|body| body.extension.is_some())
 }
 
 /// Returns true if making a value of a type with this name can call a user-defined function.
 fn type_has_code(catalog: &Catalog, name: &str) -> bool {
-    let code = catalog.behind();
+    let code = catalog.implicit_code();
     let mut casts = code.casts.iter().filter(|it| it.target.contains('.'));
     code.domains.iter().any(|it| !it.functions.is_empty() && last_of(&it.name) == name)
         || casts.any(|it| last_of(&it.target) == name && !is_of_extension(catalog, it.function))

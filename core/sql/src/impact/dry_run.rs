@@ -167,7 +167,7 @@ impl<'c> DryRunCheck<'c> {
             }
             // `written` has checked the triggers that can fire.
             overloads
-                .filter(|it| !catalog.behind().is_trigger_function(it.oid))
+                .filter(|it| !catalog.implicit_code().is_trigger_function(it.oid))
                 .try_for_each(|function| self.function(function, row))?;
         }
         Ok(())
@@ -190,12 +190,12 @@ impl<'c> DryRunCheck<'c> {
                 self.scope.masked.insert(table.oid);
             }
             let keys = catalog
-                .keys(table.oid)
+                .constraints(table.oid)
                 .filter(|key| events.cascades() && key.referenced == table.oid);
             for key in keys {
                 let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
                 // An action can also violate another constraint on the key's columns.
-                let mut related = catalog.keys(child.oid).filter(|other| {
+                let mut related = catalog.constraints(child.oid).filter(|other| {
                     other.relation == child.oid
                         && other.columns.iter().any(|it| key.columns.contains(it))
                 });
@@ -256,7 +256,7 @@ impl<'c> DryRunCheck<'c> {
         if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
             return Ok(());
         }
-        let body = catalog.body(function.oid).and_then(|it| it.body.as_deref());
+        let body = catalog.function_body(function.oid).and_then(|it| it.body.as_deref());
         let is_compiled =
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
         if is_compiled {
@@ -287,7 +287,7 @@ impl<'c> DryRunCheck<'c> {
         let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
         if mask::touched(catalog.into(), masks, &facts)
             || !constraint_oracles::of(catalog, masks, &facts).is_empty()
-            || masks.guesses(&facts) > 0
+            || masks.guesses_per_row(&facts) > 0
             || used.any(|table| table.row_security)
             || row.is_some_and(|table| self.reads_masked_row(table, text))
         {
@@ -298,7 +298,7 @@ impl<'c> DryRunCheck<'c> {
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
     fn may_declare_checked_domain(&self, text: &str) -> bool {
-        let (text, domains) = (text.to_lowercase(), &self.context.catalog.behind().domains);
+        let (text, domains) = (text.to_lowercase(), &self.context.catalog.implicit_code().domains);
         let mut checked = domains.iter().filter(|domain| !domain.functions.is_empty());
         checked.any(|domain| {
             let name = domain.name.rsplit('.').next().unwrap_or_default().trim_matches('"');

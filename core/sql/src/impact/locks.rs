@@ -216,7 +216,7 @@ impl<'c> LockFinder<'c, '_> {
             it.name.ends_with(&format!(".{type_name}"))
         };
         type_name.contains("serial")
-            || catalog.behind().domains.iter().any(is_domain)
+            || catalog.implicit_code().domains.iter().any(is_domain)
             || column.constraints.iter().any(fills)
     }
 }

@@ -92,7 +92,7 @@ fn written<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<Reache
         let family = with_partitions(catalog, table.oid);
         seen.extend(&family);
         for oid in family {
-            let keys = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+            let keys = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
             let keys = keys.filter(|_| cascades || cause != WriteCause::Direct);
             let keys = keys
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));

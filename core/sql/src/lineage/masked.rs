@@ -266,7 +266,7 @@ pub(super) fn forget_grouped_with_key<'a>(
                 .all(|column| plain.contains(&SourceColumn { relation, column: *column }))
         };
         catalog
-            .keys(relation)
+            .constraints(relation)
             .any(|key| key.kind == RelationConstraintKind::Primary && is_grouped(key))
     };
     let grouped = pass.found.uses.split_off(before);

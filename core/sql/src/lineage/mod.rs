@@ -170,7 +170,7 @@ impl<'a> LineagePass<'a> {
         let Some(node) = node else { return };
         let mut sum = LineageAccumulator::new();
         match (place, self.masks) {
-            (IndirectUse::Filter, Some(masks)) if masks.matches_any() => {
+            (IndirectUse::Filter, Some(masks)) if masks.may_match_any() => {
                 masked::filter(self, node, scope, &mut sum)
             }
             _ => self.expression(node, scope, &mut sum),

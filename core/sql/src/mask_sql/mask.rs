@@ -30,7 +30,7 @@ pub(crate) fn of(
                 continue;
             }
             let together = |other: &mut ColumnMask| {
-                other.kind = other.kind.clone().and(mask.kind.clone());
+                other.kind = other.kind.clone().combine(mask.kind.clone());
             };
             found.entry(column.clone()).and_modify(together).or_insert_with(|| mask.clone());
         }

@@ -28,7 +28,7 @@ pub(crate) fn of(
     }
     for write in &facts.writes {
         let Some(relation) = catalog.relation_by_oid(write.oid) else { continue };
-        for key in catalog.keys(relation.oid) {
+        for key in catalog.constraints(relation.oid) {
             if asks(catalog, masks, facts, write, key) {
                 let owner = catalog.relation_by_oid(key.relation).unwrap_or(relation);
                 found.insert(format!("{}.{}.{}", owner.schema, owner.name, key.name));
@@ -54,7 +54,7 @@ pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFac
     changes
         && !masks.is_empty()
         && facts.writes.iter().any(|write| {
-            catalog.keys(write.oid).any(|key| {
+            catalog.constraints(write.oid).any(|key| {
                 let own = names(catalog, key.relation, &key.columns);
                 key.relation == write.oid
                     && answers(key.kind)

@@ -128,7 +128,7 @@ impl MaskRewriter<'_> {
         mut take: impl FnMut(EqualityFilter) -> bool,
         resolver: &NameResolver<'_>,
     ) {
-        if !self.masks.is_some_and(writ_model::ColumnMasks::matches_any) {
+        if !self.masks.is_some_and(writ_model::ColumnMasks::may_match_any) {
             return;
         }
         let Some(whole) = condition.take() else { return };

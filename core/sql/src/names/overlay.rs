@@ -121,7 +121,7 @@ impl<'a> CatalogOverlay<'a> {
 
     /// Returns true if the snapshot includes implicit code.
     pub(crate) fn knows_behind(self) -> bool {
-        self.base.knows_behind()
+        self.base.knows_implicit_code()
     }
 
     /// Returns the snapshot without the changes.
@@ -130,7 +130,7 @@ impl<'a> CatalogOverlay<'a> {
     }
 
     pub(crate) fn body(self, function: u32) -> Option<&'a writ_model::implicit_code::FunctionBody> {
-        self.base.body(function)
+        self.base.function_body(function)
     }
 
     pub(crate) fn hooks(
@@ -144,18 +144,18 @@ impl<'a> CatalogOverlay<'a> {
         self,
         relation: u32,
     ) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationConstraint> {
-        self.base.keys(relation)
+        self.base.constraints(relation)
     }
 
     pub(crate) fn dependences(
         self,
         relation: u32,
     ) -> impl Iterator<Item = &'a writ_model::implicit_code::ColumnDependency> {
-        self.base.dependences(relation)
+        self.base.column_dependencies(relation)
     }
 
     pub(crate) fn behind(self) -> &'a writ_model::implicit_code::ImplicitCode {
-        self.base.behind()
+        self.base.implicit_code()
     }
 
     pub(crate) fn operators_named(

@@ -210,8 +210,8 @@ impl<'c> DependencySearch<'c> {
             types.filter(|name| name.contains('.')).for_each(|name| self.read(name));
             catalog.hooks(oid).for_each(|hook| self.function(hook.function));
             next.extend(catalog.children(oid));
-            next.extend(catalog.dependences(oid).map(|dependence| dependence.source));
-            let acting = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+            next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
+            let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
             next.extend(acting.map(|key| key.relation));
         }
     }
@@ -224,7 +224,7 @@ impl<'c> DependencySearch<'c> {
         if self.found.functions.insert(oid, function).is_some() {
             return;
         }
-        let Some(known) = catalog.body(oid) else {
+        let Some(known) = catalog.function_body(oid) else {
             self.unseen = true;
             return;
         };
@@ -242,7 +242,7 @@ impl<'c> DependencySearch<'c> {
     fn operators(&mut self) {
         let catalog = self.catalog;
         let written = |name: &str| self.signs.iter().any(|run| run.contains(name));
-        let all = catalog.behind().operators.iter();
+        let all = catalog.implicit_code().operators.iter();
         let found: Vec<&UserOperator> =
             all.filter(|o| self.is_seen(&o.schema) && written(&o.name)).collect();
         found.iter().for_each(|operator| self.function(operator.function));
@@ -250,7 +250,7 @@ impl<'c> DependencySearch<'c> {
     }
 
     fn types(&mut self) {
-        let behind = self.catalog.behind();
+        let behind = self.catalog.implicit_code();
         let named = |name: &str| {
             words(name).last().is_some_and(|last| self.words.contains(last)) || !name.contains('.')
         };

@@ -78,7 +78,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         }
         // A recursive call adds nothing.
         self.followed.borrow_mut().insert(function, Vec::new());
-        let body = self.catalog.body(function).and_then(|body| body.body.as_deref());
+        let body = self.catalog.function_body(function).and_then(|body| body.body.as_deref());
         let text = body.unwrap_or_default();
         let tokens = derived_columns::tokens(text);
         let stored = TriggerBodyScan { tokens: &tokens, ..*self }.stored();

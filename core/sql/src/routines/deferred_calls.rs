@@ -32,7 +32,7 @@ pub fn code_may_run(
         let mut known = BTreeSet::new();
         let of_facts = |f: &&Function| called.contains(&format!("{}.{}", f.schema, f.name));
         for function in catalog.functions().iter().filter(of_facts) {
-            let body = catalog.body(function.oid);
+            let body = catalog.function_body(function.oid);
             let found = match body.filter(|body| body.trigger).and_then(|b| b.body.as_deref()) {
                 Some(text) if function.language == "plpgsql" => {
                     let vague = uses_whole_rows(text);

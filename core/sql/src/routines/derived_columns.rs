@@ -44,7 +44,7 @@ pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
 
 fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
     let mut found = BTreeSet::new();
-    let behind = catalog.behind();
+    let behind = catalog.implicit_code();
     for d in behind.dependences.iter().filter(|d| d.column > 0) {
         let column = SourceColumn { relation: d.relation, column: d.column };
         let from = SourceColumn { relation: d.source, column: d.source_column };
@@ -122,7 +122,9 @@ fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<Derive
     if function.language != "plpgsql" {
         return;
     }
-    let Some(text) = catalog.body(hook.function).and_then(|b| b.body.as_deref()) else { return };
+    let Some(text) = catalog.function_body(hook.function).and_then(|b| b.body.as_deref()) else {
+        return;
+    };
     let tokens = tokens(text);
     let variables = declared_words(&tokens);
     let all = named(catalog, relation, &tokens, &tokens);

@@ -472,7 +472,8 @@ impl NameResolver<'_> {
             return false;
         }
         let catalog = self.catalog.base();
-        let Some(text) = catalog.body(function).and_then(|body| body.body.as_deref()) else {
+        let Some(text) = catalog.function_body(function).and_then(|body| body.body.as_deref())
+        else {
             return false;
         };
         let text = text.to_lowercase();
@@ -498,11 +499,13 @@ impl NameResolver<'_> {
         let catalog = self.catalog.base();
         let path: Vec<&str> = self.names.path().filter(|s| !s.starts_with("pg_temp")).collect();
         let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
-        let own = |f: &&Function| catalog.body(f.oid).is_none_or(|body| body.extension.is_none());
+        let own = |f: &&Function| {
+            catalog.function_body(f.oid).is_none_or(|body| body.extension.is_none())
+        };
         // An extension's operators are for its own types, and resolve the same way with the default
         // path.
         let of_extension = |operator: &UserOperator| {
-            let body = catalog.body(operator.function);
+            let body = catalog.function_body(operator.function);
             self.names.begins_with(&operator.schema)
                 && body.is_some_and(|body| body.extension.is_some())
         };
@@ -511,7 +514,12 @@ impl NameResolver<'_> {
         path.first() == Some(&"pg_catalog")
             && relations.all(|r| catalog.relations_named(&r.name).count() == 1)
             && functions.all(|f| catalog.functions_named(&f.name).count() == 1)
-            && catalog.behind().operators.iter().filter(|o| is_here(&o.schema)).all(of_extension)
+            && catalog
+                .implicit_code()
+                .operators
+                .iter()
+                .filter(|o| is_here(&o.schema))
+                .all(of_extension)
             && !self.lacks_meanings(&path)
     }
 
@@ -529,7 +537,11 @@ impl NameResolver<'_> {
         };
         let functions = || catalog.functions().iter().filter(|f| is_left_out(&f.schema));
         functions().any(|f| catalog.functions_named(&f.name).any(|own| own.oid < FIRST_USER_OID))
-            || (catalog.behind().operators.iter().any(|o| o.name == "=" && is_left_out(&o.schema))
+            || (catalog
+                .implicit_code()
+                .operators
+                .iter()
+                .any(|o| o.name == "=" && is_left_out(&o.schema))
                 && catalog.relations().iter().any(folds))
     }
 

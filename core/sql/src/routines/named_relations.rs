@@ -45,7 +45,7 @@ pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -
         return found;
     }
     let mut report = |code: String, name: &str| found.insert(format!("{code}, which names {name}"));
-    let stored = catalog.behind();
+    let stored = catalog.implicit_code();
     let folded: Vec<(String, &String)> =
         relations.iter().map(|name| (name.to_ascii_lowercase(), name)).collect();
     for body in &stored.functions {

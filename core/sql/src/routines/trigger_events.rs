@@ -56,7 +56,7 @@ impl WriteEvents {
     /// Returns the ways in which the write can reach the table `oid`, also through foreign key actions.
     pub(crate) fn at(&self, oid: u32, catalog: &Catalog, reached: &BTreeSet<u32>) -> Self {
         let acts = catalog
-            .keys(oid)
+            .constraints(oid)
             .any(|key| key.relation == oid && key.acts && reached.contains(&key.referenced));
         if acts && self.cascades() { self.cascaded() } else { self.clone() }
     }
@@ -97,7 +97,7 @@ impl WriteEvents {
             UPDATE => trigger.columns.is_empty() || trigger.columns.iter().any(is_written),
             common => common != 0,
         };
-        let all = catalog.behind().triggers.get(&hook.relation).into_iter().flatten();
+        let all = catalog.implicit_code().triggers.get(&hook.relation).into_iter().flatten();
         // A function in a trigger's condition is not listed.
         all.filter(|it| it.function == hook.function)
             .map(fires)

@@ -73,7 +73,7 @@ pub(crate) fn written_by_triggers_of(
 fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();
     while let Some(oid) = open.pop() {
-        let acting = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+        let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
         open.extend(acting.map(|key| key.relation).filter(|child| relations.insert(*child)));
     }
     relations
@@ -107,7 +107,8 @@ fn follow<'c>(
         if seen.len() >= BODIES_MAX || !seen.insert((function.oid, relation.oid)) {
             continue;
         }
-        let Some(text) = catalog.body(function.oid).and_then(|body| body.body.as_deref()) else {
+        let Some(text) = catalog.function_body(function.oid).and_then(|body| body.body.as_deref())
+        else {
             continue;
         };
         let Ok(levels) = limits::check(text) else { continue };
@@ -147,7 +148,7 @@ pub(crate) fn analyze_body(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Option<StatementFacts> {
-    let body = catalog.body(function.oid)?;
+    let body = catalog.function_body(function.oid)?;
     let pieces = match function.language.as_str() {
         "plpgsql" => plpgsql::parse(text, (!body.trigger).then_some(&body.arguments))?.pieces,
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],

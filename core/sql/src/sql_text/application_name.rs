@@ -74,7 +74,7 @@ fn put_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<bool, O
     let [value] = set.args.as_mut_slice() else { return Err(elsewhere()) };
     match value.node.as_mut() {
         Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Sval(text)), .. })) => {
-            text.sval = label.with(&text.sval);
+            text.sval = label.application_name(&text.sval);
             Ok(true)
         }
         _ => Err(elsewhere()),

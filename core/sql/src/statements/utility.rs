@@ -21,7 +21,7 @@ fn execute_prepared(walk: &mut Analyzer<'_>, execute: &mut pb::ExecuteStmt) {
     walk.collector.kind(Kind::Prepare, &walk.clause);
     // A statement prepared here is already in the facts, but a write counts each time.
     let is_told = walk.collector.facts.prepares.contains(&execute.name)
-        && !walk.collector.facts.kinds.iter().any(|kind| kind.changes());
+        && !walk.collector.facts.kinds.iter().any(|kind| kind.is_modifying());
     if !is_told {
         walk.collector.facts.executes.insert(execute.name.clone());
     }

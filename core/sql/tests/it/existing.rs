@@ -102,7 +102,7 @@ fn an_extension_that_is_there_is_asked_for_in_vain() {
     let body =
         FunctionBody { oid: 30_000, extension: Some("citext".into()), ..FunctionBody::default() };
     let behind = ImplicitCode { functions: vec![body], ..ImplicitCode::default() };
-    let catalog = catalog().with_behind(behind);
+    let catalog = catalog().with_implicit_code(behind);
     let kinds = |text: &str| analyze(text, &catalog, &NameContext::default()).facts().kinds.clone();
     for text in ["CREATE EXTENSION IF NOT EXISTS citext", "CREATE EXTENSION IF NOT EXISTS plpgsql"]
     {

@@ -42,7 +42,7 @@ fn facts_in(catalog: &Catalog, text: &str) -> StatementFacts {
 }
 
 fn facts(text: &str) -> StatementFacts {
-    facts_in(&shop::catalog().with_behind(behind()), text)
+    facts_in(&shop::catalog().with_implicit_code(behind()), text)
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn somebodys_own_equality_names_no_rows() {
             ..FunctionBody::default()
         };
         let behind = ImplicitCode { operators: vec![operator], functions: vec![body], ..behind() };
-        facts_in(&shop::catalog().with_behind(behind), text).is_bounded()
+        facts_in(&shop::catalog().with_implicit_code(behind), text).is_bounded()
     };
     assert!(!with(None));
     assert!(with(Some("citext")), "an extension's is for its own types");
@@ -194,7 +194,7 @@ fn rows_that_foreign_keys_change_along_count_too() {
     let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
         let behind =
             ImplicitCode { keys: [behind().keys, keys].concat(), ..ImplicitCode::default() };
-        facts_in(&shop::catalog().with_behind(behind), text)
+        facts_in(&shop::catalog().with_implicit_code(behind), text)
     };
     let delete = "DELETE FROM orders WHERE id = 1";
     let few = facts_with(delete, vec![to_orders(20_004, 1, 5)]);

@@ -337,7 +337,7 @@ fn hostile_texts_are_opaque_and_cheap() {
     ] {
         let analysis = analyze(&text, &catalog(), &NameContext::default());
         assert!(!analysis.facts().opaque.is_empty(), "{}", text.get(..40).unwrap_or(&text));
-        assert!(analysis.facts().is_strict());
+        assert!(analysis.facts().needs_strict_audit());
     }
 }
 

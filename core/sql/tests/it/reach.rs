@@ -91,7 +91,7 @@ fn catalog() -> Catalog {
     };
     let operator =
         UserOperator { schema: "public".to_owned(), name: "@@@".to_owned(), function: 30_004 };
-    Catalog::new(150_000, relations, functions).with_behind(ImplicitCode {
+    Catalog::new(150_000, relations, functions).with_implicit_code(ImplicitCode {
         functions: vec![
             body(30_000, Some("SELECT inner_one($1)")),
             body(30_001, Some("SELECT true")),

@@ -156,7 +156,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let Some(mut request) = held.unsent.take() else { return };
         if held.kind != HoldKind::Approved {
             let (mut dry_run, mut limit) = (None, None);
-            let digest = request.binding.joint_digest();
+            let digest = request.binding.digest_without_session();
             if request.terms.dry_run {
                 dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
                 if dry_run.is_none() {
@@ -171,7 +171,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     tables.raise_to(counts);
                 }
                 let margin = request.terms.row_margin.unwrap_or_default();
-                limit = Some(margin.limit(tables, &own_changes(&self.decision.facts, tables)));
+                limit = Some(margin.limit_for(tables, &own_changes(&self.decision.facts, tables)));
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
             approved.forget_excess();
@@ -262,7 +262,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
             && held.repeats < REPEATS_MAX
         {
-            let result = self.engine.dry_run(self.decision, binding.joint_digest(), true)?;
+            let result =
+                self.engine.dry_run(self.decision, binding.digest_without_session(), true)?;
             if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
                 self.cancel_request(held, EFFECT_GREW);
                 let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";

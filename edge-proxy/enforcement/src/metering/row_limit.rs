@@ -118,7 +118,8 @@ impl ApprovedLimits {
         after: Option<RowCounts>,
         reported: u64,
     ) {
-        let changed = after.zip(check.before.take()).map(|(after, before)| after.beyond(&before));
+        let changed =
+            after.zip(check.before.take()).map(|(after, before)| after.excess_over(&before));
         let is_within = check.statement.limit.allows(changed.as_ref(), reported);
         check.is_within = Some(is_within);
         if !is_within {

@@ -113,7 +113,7 @@ impl Budgets for UsageAccounts {
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
         self.delegation().and_then(|(delegation, account)| {
             let used = account.of_delegation(&delegation.id, now).used;
-            let (cost, left) = (statement_cost(facts), delegation.budget.minus(used));
+            let (cost, left) = (statement_cost(facts), delegation.budget.remaining_after(used));
             // An error can carry data, so even a write needs some of the bytes.
             [(cost > left.statements, "statements"), (cost > 0 && left.bytes == 0, "bytes")]
                 .into_iter()

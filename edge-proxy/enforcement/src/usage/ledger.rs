@@ -227,7 +227,7 @@ impl SlidingWindow {
     fn of(of: &UsageCounter) -> Self {
         Self {
             minutes: of.step_minutes(),
-            count: of.steps(),
+            count: of.step_count(),
             steps: VecDeque::new(),
             here: Usage::default(),
             elsewhere: UsageByStep::new(),

@@ -120,7 +120,7 @@ pub(super) fn fill_in(
         }
         unread.functions.insert(oid);
         let known = before_it(before, versions, |v| v.printed.get(&oid));
-        let known = known.and_then(|before| before.body(oid));
+        let known = known.and_then(|before| before.function_body(oid));
         let closed = || Some(closed(versions.printed.get(&oid)));
         if body {
             function.body = known.and_then(|known| known.body.clone()).or_else(closed);
@@ -139,7 +139,7 @@ fn before_it<'a>(
     version: impl Fn(&DefinitionVersions) -> Option<&String>,
 ) -> Option<&'a Catalog> {
     let same = |before: &&Catalog| {
-        version(now).is_some_and(|now| version(&before.behind().versions) == Some(now))
+        version(now).is_some_and(|now| version(&before.implicit_code().versions) == Some(now))
     };
     before.filter(same)
 }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn texts(catalog: &Catalog) -> [Option<&str>; 3] {
-        let body = catalog.body(16_420).expect("there");
+        let body = catalog.function_body(16_420).expect("there");
         let view = catalog.relation_by_oid(16_410).expect("there");
         [view.definition.as_deref(), body.body.as_deref(), body.defaults.as_deref()]
     }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(other.unread, same.unread);
         let alone = parse_catalog_after(&json("(", "700:1"), None).expect("readable");
         assert_eq!(texts(&alone.catalog), [Some("(700:1"); 3]);
-        let plain = alone.catalog.body(16_421).expect("there");
+        let plain = alone.catalog.function_body(16_421).expect("there");
         assert_eq!(plain.body.as_deref(), Some("("), "a text of its author's own is as it is");
     }
 

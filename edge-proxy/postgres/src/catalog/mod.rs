@@ -320,7 +320,7 @@ pub fn parse_catalog_after(
     let unread = locked_definitions::fill_in(&mut relations, behind.as_mut(), before);
     let catalog = Catalog::new(server_version_num, relations, functions);
     let catalog = match behind {
-        Some(behind) => catalog.with_behind(behind),
+        Some(behind) => catalog.with_implicit_code(behind),
         None => catalog,
     };
     Ok(ParsedCatalog { catalog, unread, own, is_fixed: fixed })

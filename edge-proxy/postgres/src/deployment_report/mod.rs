@@ -133,7 +133,7 @@ pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     let readable = ReadableColumns::new(&state.catalog, state.sensitive());
     let of_role = |kind: LoginKind| {
         let (name, privileges) =
-            (&state.database.limited(kind)?.username, state.roles.privileges.get(&kind)?);
+            (&state.database.limited_login(kind)?.username, state.roles.privileges.get(&kind)?);
         let problems = RolePlan { kind, name, readable: &readable, privileges }.problems();
         Some(
             problems
@@ -185,8 +185,9 @@ impl DatabaseSnapshot {
     #[must_use]
     pub fn new(state: &DatabaseState, rows: &[Vec<Option<impl AsRef<[u8]>>>]) -> Self {
         // The edge itself changes the grants of these roles.
-        let limited = LoginKind::LIMITED
-            .map(|kind| state.database.limited(kind).map(|it| format!("role {}", it.username)));
+        let limited = LoginKind::LIMITED.map(|kind| {
+            state.database.limited_login(kind).map(|it| format!("role {}", it.username))
+        });
         let objects = rows.iter().filter_map(|row| {
             let [identity, name, owner, is_code, shown, digest] =
                 row.iter().map(text).collect::<Vec<_>>().try_into().ok()?;

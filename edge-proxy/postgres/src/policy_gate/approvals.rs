@@ -22,7 +22,7 @@ impl PolicyGate {
         let is_usable = |it: &&Arc<ApprovedTemplate>| {
             it.database == self.evaluator.state.database.name
                 && self.evaluator.now < it.usable_until
-                && it.terms.is_for(self.evaluator.authorization.actor())
+                && it.terms.is_usable_by(self.evaluator.authorization.actor())
         };
         self.current.approved_templates().iter().filter(is_usable).cloned().collect()
     }
@@ -155,7 +155,7 @@ impl ApprovalSupport for PolicyGate {
                 catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
             schema != "pg_catalog"
                 && (overloads.peek().is_none()
-                    || !overloads.all(|it| catalog.behind().is_trigger_function(it.oid)))
+                    || !overloads.all(|it| catalog.implicit_code().is_trigger_function(it.oid)))
         };
         let is_known = decision
             .facts

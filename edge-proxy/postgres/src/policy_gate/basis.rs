@@ -167,7 +167,7 @@ impl BasisDigestBuilder {
                 temporary: _,
             } = principal;
             self.add(&("principal", id, groups, on_behalf_of));
-            if principal.is_observed() {
+            if principal.is_in_observe_mode() {
                 self.add(&("observed", id));
             }
         }
@@ -269,7 +269,7 @@ impl BasisInputs<'_> {
 /// Calls `tell` with each part of each dependency.
 fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: DependencyVisitor<'_>) {
     let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
-    let behind = catalog.behind();
+    let behind = catalog.implicit_code();
     for (oid, relation) in relations {
         let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
         describe_relation(relation, &thing, tell);
@@ -282,7 +282,7 @@ fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: Dependen
             tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
         }
         catalog.hooks(*oid).for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
-        let own = catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
+        let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.acts);
         for key in own {
             // Exclude the row count, which comes from statistics.
             let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
@@ -295,7 +295,7 @@ fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: Dependen
             DependencyAspect::Code,
             &oid,
             &function.name,
-            &(function, catalog.body(*oid), version),
+            &(function, catalog.function_body(*oid), version),
         );
     }
     operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));

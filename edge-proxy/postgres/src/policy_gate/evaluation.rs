@@ -98,7 +98,7 @@ impl StatementEvaluator {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
-        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.matches_any());
+        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any());
         if (matches && decision.reads_masks()) || secrets::may_hold_one(&decision.text) {
             return None;
         }
@@ -325,6 +325,6 @@ fn is_built_from(known: &PostgresDecision, decided: &DecisionOutcome, masks: &Co
         && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
             == *masking
         && written_back.is_empty()
-        && known.guesses == masks.guesses(facts).max(u32::from(*asks_constraints))
+        && known.guesses == masks.guesses_per_row(facts).max(u32::from(*asks_constraints))
         && (known.sqlstate, known.tries, known.frees_keys) == (*sqlstate, *tries, *frees_keys)
 }

@@ -566,7 +566,7 @@ impl Gate for PolicyGate {
     }
 
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
-        let domains = &self.evaluator.catalog().behind().domains;
+        let domains = &self.evaluator.catalog().implicit_code().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
         types
             .filter_map(of)

@@ -66,7 +66,7 @@ pub(super) fn decision(
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     add_writes(&mut profile.writes, uses(by_triggers, masks, sensitive));
     PostgresDecision {
-        guesses: masks.guesses(&facts).max(u32::from(asks_constraints)),
+        guesses: masks.guesses_per_row(&facts).max(u32::from(asks_constraints)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),

@@ -39,7 +39,7 @@ impl<G: Gate> Session<G> {
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let facts = &decision.facts;
         let runs = !facts.functions.is_empty()
-            && facts.runs_users_code()
+            && facts.may_run_user_code()
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
         if !runs && !routing::is_admitted_at_bind(&self.login, decision, &self.gate) {
             return match self.admit_prepared(decision, cx) {

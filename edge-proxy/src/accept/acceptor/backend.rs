@@ -45,7 +45,7 @@ pub(super) fn acts_as(
     served: &DatabaseHandle,
 ) -> Result<(), ClientRefusal> {
     let database = served.database();
-    match (gate.role(), database.limited(gate.login())) {
+    match (gate.role(), database.limited_login(gate.login())) {
         (Some(role), _) if role != database_role => {
             Err(not_acting(database.name.as_str(), "the server reports a different role"))
         }

@@ -269,7 +269,7 @@ impl ClientAcceptor {
         let is_pooled = deployment.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = (!is_pooled).then_some(&session);
-        let label = served.database().label.of(&principal, own);
+        let label = served.database().label.label_for(&principal, own);
         let own_path = asked.names_path();
         let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
         parameters.extend(backend::parameters(&gate, &self.mask_key));

@@ -26,7 +26,7 @@ async fn begin(server: &Postgres, label: LabelMode, client: &str) -> UpstreamCon
     let who = "user:alice@corp".parse().expect("an id");
     let session: SessionId = "s-01jdabcdefghjkmnpqrstvwxyz".parse().expect("an id");
     let asked = ClientParameters::read(&startup).expect("known settings");
-    let label = label.of(&who, Some(&session));
+    let label = label.label_for(&who, Some(&session));
     let parameters = asked.upstream(&who, Some(&session), label.as_ref(), false);
     connect(&server.database(), &parameters, &ConnectLimits::default()).await.expect("connected")
 }

@@ -3,7 +3,7 @@
 
 use writ_edge_postgres::is_meaningful;
 use writ_edge_postgres::wire::startup::StartupMessage;
-use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
+use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
 use writ_model::{PrincipalId, SessionId, sqlstate};
 
 use crate::refusal::ClientRefusal;
@@ -90,7 +90,7 @@ impl ClientParameters {
     /// Returns the client's `application_name` as the database would store it, however it was
     /// supplied. Policy and audit records use this value.
     pub(crate) fn application_name(&self) -> String {
-        client_name(self.get(APPLICATION_NAME).unwrap_or_default())
+        sanitize_client_name(self.get(APPLICATION_NAME).unwrap_or_default())
     }
 
     /// Returns the parameters to send to the database: the client's settings, plus its identity. A
@@ -105,7 +105,7 @@ impl ClientParameters {
     ) -> Vec<(String, String)> {
         let own = self.application_name();
         match label {
-            Some(label) => self.set(APPLICATION_NAME, label.with(&own)),
+            Some(label) => self.set(APPLICATION_NAME, label.application_name(&own)),
             None if self.get(APPLICATION_NAME).is_some() => self.set(APPLICATION_NAME, own),
             None => {}
         }
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_label_goes_before_the_name_and_policy_sees_the_name_alone() {
-        let label = LabelMode::Principal.of(&ada(), None);
+        let label = LabelMode::Principal.label_for(&ada(), None);
         for (said, expected) in [
             (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
             (&[], "writ:user:ada"),

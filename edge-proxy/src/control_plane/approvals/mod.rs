@@ -194,7 +194,8 @@ impl ApprovalClient {
         let asking =
             Box::new(ApprovalHandle { number: ask.number, key: ask.statement_id.clone(), wish });
         let approvals = self.clone();
-        let rows_estimate = self.estimates.share(ask.binding.joint_digest(), rows_estimate);
+        let rows_estimate =
+            self.estimates.share(ask.binding.digest_without_session(), rows_estimate);
         self.background.spawn(async move {
             let estimate = rows_estimate.await;
             if *wishes.borrow() != WatchInstruction::Follow {

@@ -24,7 +24,7 @@ pub(super) fn request(
         _ => None,
     };
     // A request for approval in advance has no waiting session, so other sessions cannot join it.
-    let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
+    let joint = ahead.is_none().then(|| ask.binding.digest_without_session().0.to_vec());
     let (change, place, places_after) = approved.unwrap_or_default();
     v1::ApprovalRequest {
         idempotency_key: ask.statement_id.clone(),

@@ -31,7 +31,7 @@ pub(super) struct LimitedLogins {
 
 impl LimitedLogins {
     pub(super) fn of(database: &Database) -> Self {
-        let entry = |kind| Some((kind, database.with_login(database.limited(kind)?)));
+        let entry = |kind| Some((kind, database.with_login(database.limited_login(kind)?)));
         Self {
             entries: LoginKind::LIMITED.into_iter().filter_map(entry).collect(),
             excess: Mutex::default(),

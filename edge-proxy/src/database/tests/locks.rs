@@ -25,7 +25,7 @@ fn view<'a>(catalog: &'a Catalog, name: &str) -> &'a str {
 
 fn body<'a>(catalog: &'a Catalog, name: &str) -> &'a str {
     let function = catalog.functions_named(name).next().expect("there");
-    catalog.body(function.oid).and_then(|body| body.body.as_deref()).expect("a body")
+    catalog.function_body(function.oid).and_then(|body| body.body.as_deref()).expect("a body")
 }
 
 fn is_closed(text: &str) -> bool {

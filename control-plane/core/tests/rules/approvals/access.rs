@@ -45,7 +45,7 @@ fn world_with_request(group: &str, emergency: bool) -> (World, ApprovalId) {
 }
 
 fn has_access(world: &World) -> bool {
-    let actor = world.state.actor(&dana()).expect("an actor").at(world.now);
+    let actor = world.state.actor(&dana()).expect("an actor").with_groups_at(world.now);
     actor.principal.groups.len() == 2
 }
 

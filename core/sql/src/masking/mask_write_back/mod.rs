@@ -378,7 +378,7 @@ enum SetListExtent {
 impl SetListExtent {
     fn of(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
         let assigned = crate::syntax_tree::nodes::assigned(targets);
-        let mut keys = walk.resolver.catalog.base().keys(relation.oid);
+        let mut keys = walk.resolver.catalog.base().constraints(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
         let is_covered = |it: &Column| {

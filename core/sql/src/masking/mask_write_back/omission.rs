@@ -267,7 +267,7 @@ fn may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) ->
         .hooks(relation.oid)
         .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);
     triggers.into_iter().any(|hook| {
-        let body = catalog.body(hook.function).and_then(|it| it.body.as_deref());
+        let body = catalog.function_body(hook.function).and_then(|it| it.body.as_deref());
         body.is_none_or(|body| body.to_lowercase().contains(&column.to_lowercase()))
     })
 }

@@ -17,7 +17,7 @@ pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
         && facts.session.contains(&SessionEffect::Definitions);
     let is_unverified =
         facts.opaque.iter().any(|it| matches!(it, writ_model::OpaqueReason::UnverifiedCall(_)));
-    drops_temporary || is_unverified || facts.kinds.iter().any(|kind| kind.changes())
+    drops_temporary || is_unverified || facts.kinds.iter().any(|kind| kind.is_modifying())
 }
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.

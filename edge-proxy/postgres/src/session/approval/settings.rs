@@ -158,7 +158,7 @@ fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParame
     frame::walk_values(bind.unwrap_or_default().tail, |_, value| {
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
     });
-    decision.facts.runs_users_code()
+    decision.facts.may_run_user_code()
         || writ_sql::may_depend_on_date_order(&String::from_utf8_lossy(&decision.text), &values)
 }
 
@@ -297,7 +297,7 @@ impl MeaningfulSettings {
             let change = changed
                 .map(|name| SettingChange::of(name, &text))
                 .max()
-                .filter(|_| !facts.runs_users_code());
+                .filter(|_| !facts.may_run_user_code());
             self.change = self.change.max(change.unwrap_or(SettingChange::Any));
             self.note(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
         }

@@ -72,7 +72,7 @@ pub(crate) fn judge(
         serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.refusal().map_or(Ok(()), Err)?;
-    template.check().map_err(invalid)?;
+    template.validate().map_err(invalid)?;
     let decision = gate.rule(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {

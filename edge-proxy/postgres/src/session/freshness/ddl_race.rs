@@ -133,7 +133,7 @@ impl DdlRaceDetector {
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
     pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
-        self.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
+        self.is_late |= !facts.functions.is_empty() && facts.may_run_user_code();
     }
 
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
@@ -143,7 +143,7 @@ impl DdlRaceDetector {
         ends: bool,
         cx: &mut StepContext<'_>,
     ) {
-        if self.redefines == OwnDdlState::No && decision.facts.redefines() {
+        if self.redefines == OwnDdlState::No && decision.facts.may_redefine_objects() {
             self.redefines = OwnDdlState::Open;
         }
         if ends {
@@ -629,8 +629,8 @@ pub(in crate::session) fn ddl_race_error(
     undone: bool,
 ) -> DiagnosticMessage {
     let facts = &decision.facts;
-    let changes =
-        !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));
+    let changes = !undone
+        && (facts.may_run_user_code() || facts.kinds.iter().any(|kind| kind.is_modifying()));
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };

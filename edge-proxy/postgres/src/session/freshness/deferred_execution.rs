@@ -50,7 +50,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         if matches!(bound.policy.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
         }
-        if before.facts.runs_users_code() && !gate.code_may_run(&before.facts) {
+        if before.facts.may_run_user_code() && !gate.code_may_run(&before.facts) {
             return Some(None);
         }
         if let Some(refused) =
@@ -70,7 +70,7 @@ pub(crate) fn looks_up_late(
 ) -> bool {
     let Some(portal) = prepared.portals.get(portal) else { return false };
     let facts = &portal.decision.facts;
-    facts.runs_users_code()
+    facts.may_run_user_code()
         || !facts.cursors.is_empty()
         || !facts.executes.is_empty()
         || (facts.session.contains(&SessionEffect::TransactionEnd)
@@ -108,7 +108,7 @@ pub(crate) fn runs_past_changes(
 fn runs_cursors(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
     let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
     let ends = facts.session.contains(&SessionEffect::TransactionEnd);
-    (of_text && facts.runs_users_code())
+    (of_text && facts.may_run_user_code())
         || screening.taken().is_some_and(|taken| {
             taken.fetches_users_code(facts) || (ends && taken.runs_at_commit())
         })

@@ -27,7 +27,7 @@ pub(super) fn leaves_no_work(facts: &StatementFacts) -> bool {
         .all(|kind| matches!(kind, K::Select | K::Set | K::Transaction | K::Empty));
     is_control(facts)
         || is_backend_stop_query(facts)
-        || (only_reads && !facts.has_side_effects() && !facts.runs_users_code())
+        || (only_reads && !facts.has_side_effects() && !facts.may_run_user_code())
 }
 
 /// Returns true if a statement only controls the transaction, changes settings or deallocates. Drivers

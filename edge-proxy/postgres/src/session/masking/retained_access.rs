@@ -43,7 +43,7 @@ struct OpenCursor {
 impl OpenCursor {
     /// Returns true if the cursor can still run user-defined functions.
     fn runs_users_code(&self) -> bool {
-        !self.made && self.decision.facts.runs_users_code()
+        !self.made && self.decision.facts.may_run_user_code()
     }
 }
 
@@ -161,7 +161,10 @@ impl ScreeningState {
             }
         }
         let may_store = freshness.stale.names || has_temporary_relations(gate);
-        if may_store && !facts.reads.is_empty() && facts.kinds.iter().any(|kind| kind.changes()) {
+        if may_store
+            && !facts.reads.is_empty()
+            && facts.kinds.iter().any(|kind| kind.is_modifying())
+        {
             let columns = gate.columns_taken(facts).into_iter();
             // Track only sensitive columns that the principal was allowed to read unmasked.
             let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());

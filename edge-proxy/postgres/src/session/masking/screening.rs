@@ -96,7 +96,7 @@ impl ScreeningState {
         if facts.cursors.iter().any(declares) {
             add(&mut self.kept.get_or_insert_default().cursors, screen);
         }
-        if facts.kinds.iter().any(|kind| kind.changes()) {
+        if facts.kinds.iter().any(|kind| kind.is_modifying()) {
             add(&mut self.kept.get_or_insert_default().stored, screen);
         }
     }

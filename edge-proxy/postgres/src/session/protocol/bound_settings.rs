@@ -18,7 +18,7 @@ use crate::wire::frame::{self, BindParameters};
 fn only_sets(facts: &StatementFacts) -> bool {
     facts.functions.contains("pg_catalog.set_config")
         && facts.kinds.iter().all(|kind| {
-            !kind.changes() && !matches!(kind, StatementKind::Prepare | StatementKind::Cursor)
+            !kind.is_modifying() && !matches!(kind, StatementKind::Prepare | StatementKind::Cursor)
         })
         && facts.reads.is_empty()
         && facts.writes.is_empty()

@@ -110,7 +110,7 @@ impl<G: Gate> Session<G> {
         if self.login.limited.is_some() {
             login_change::note_forwarded(&mut self.login, decision, &self.protocol, cx);
         }
-        if facts.leaves_nothing() {
+        if facts.leaves_no_session_state() {
             return;
         }
         self.freshness.ddl_race.note_late(facts);
@@ -540,7 +540,7 @@ impl FreshnessTracker {
         let uses_none =
             |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);
         let defined = self.stale.catalog || self.stale.catalog_in_transaction;
-        (defined && facts.kinds.iter().any(|kind| kind.changes()))
+        (defined && facts.kinds.iter().any(|kind| kind.is_modifying()))
             || (has_temporary_relations(gate) && !facts.kinds.iter().all(uses_none))
     }
 }

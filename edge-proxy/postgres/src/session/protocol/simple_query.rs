@@ -167,7 +167,7 @@ fn races_with_itself(gate: &impl Gate, decision: &PostgresDecision) -> bool {
         && facts.kinds.contains(&StatementKind::Transaction)
         && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
-        && facts.redefines()
+        && facts.may_redefine_objects()
         && reads_what_others_define(gate, facts)
         && writ_sql::may_return_rows(&String::from_utf8_lossy(&decision.text))
         && (!is_approved_ddl_under_locks(decision) || gate.calls_user_functions(decision))
@@ -202,7 +202,7 @@ impl ReplyTracker {
         }
         // Another session's statement with the same name cannot be closed while a statement is
         // metered.
-        (facts.names_statements() && !lease.backend_is_own()).then_some((
+        (facts.changes_prepared_names() && !lease.backend_is_own()).then_some((
             "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
             "use the driver's prepared statements instead",
         ))

@@ -27,7 +27,8 @@ pub(crate) fn compare(
     catalog: &Catalog,
     flat: bool,
 ) -> Difference {
-    let planned = facts.kinds.contains(&Kind::Explain) && !facts.kinds.iter().any(|k| k.changes());
+    let planned =
+        facts.kinds.contains(&Kind::Explain) && !facts.kinds.iter().any(|k| k.is_modifying());
     let (mut reads, mut optional, mut writes) = (Columns::new(), Columns::new(), Columns::new());
     for (oid, used) in seen {
         let Some(relation) = catalog.relation_by_oid(*oid) else { continue };

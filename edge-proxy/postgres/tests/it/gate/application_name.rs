@@ -9,7 +9,7 @@ const ALL: &str = "permit (principal, action, resource);";
 
 fn label(session: &str) -> LabelText {
     let who = "user:ada".parse().expect("an id");
-    LabelMode::Session.of(&who, Some(&session.parse().expect("an id"))).expect("a label")
+    LabelMode::Session.label_for(&who, Some(&session.parse().expect("an id"))).expect("a label")
 }
 
 fn labelled(session: &str) -> PolicyGate {

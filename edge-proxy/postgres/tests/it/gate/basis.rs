@@ -55,7 +55,7 @@ fn ruled(
         volatility: Volatility::Immutable,
         security_definer: false,
     };
-    let catalog = Catalog::new(150_000, relations, vec![function]).with_behind(behind);
+    let catalog = Catalog::new(150_000, relations, vec![function]).with_implicit_code(behind);
     let known = KnownColumns::new(
         config.classifications.values().next().map_or(&[][..], Vec::as_slice),
         &[],

@@ -389,7 +389,7 @@ fn what_is_executed_counts_as_it_would_alone() {
         orders_of,
     ];
     let catalog = Catalog::clone(&known.catalog)
-        .with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
+        .with_implicit_code(ImplicitCode { keys, ..ImplicitCode::default() });
     let found = [classified("customers", "ssn", Some("pii.national_id"))];
     let state = DatabaseState::new(
         Arc::clone(&known.config),

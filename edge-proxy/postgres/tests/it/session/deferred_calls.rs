@@ -48,7 +48,7 @@ impl Developer {
             vec![notes(20_010, "public"), notes(20_011, "own")],
             vec![function(20_100, "spies"), function(20_101, "adds")],
         )
-        .with_behind(ImplicitCode {
+        .with_implicit_code(ImplicitCode {
             functions: vec![
                 body(20_100, "SELECT note FROM notes LIMIT 1"),
                 body(20_101, "SELECT 1 + 1"),

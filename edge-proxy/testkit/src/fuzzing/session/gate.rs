@@ -119,7 +119,7 @@ impl FuzzGate {
         }
         if facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd) {
             // Whether such a text uses names, the session asks, and the reference does not know: here none does.
-            facts.kinds.retain(|kind| !kind.changes());
+            facts.kinds.retain(|kind| !kind.is_modifying());
         }
         policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());

@@ -13,7 +13,7 @@ use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{Trust, TrustRemoval};
 use writ_control_core::identity::IdentityCommand;
 use writ_control_core::{ActorName, Command, Refusal, Submission, batch, chain_events};
-use writ_model::role::{RoleRule, acts_as};
+use writ_model::role::{RoleRule, resolve_role};
 
 use self::probes::{Probes, RESTRICTIONS};
 use super::config_changes::{
@@ -123,7 +123,7 @@ fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<St
             let account = state.credentials.federation.accounts.get(id).map(|it| &it.subject);
             all.insert(format!(
                 "{id} with account {account:?} is in {guarded:?}, as {:?}",
-                acts_as(&roles, &actor)
+                resolve_role(&roles, &actor)
             ));
         }
     }

@@ -109,7 +109,7 @@ impl Probes {
             .clone();
         all.push(format!(
             "reads the lake: {:?}",
-            PrincipalReach::of(&actor.principal, &state.base_config(None))
+            PrincipalReach::for_principal(&actor.principal, &state.base_config(None))
         ));
         all.iter().map(|it| format!("{} {it}", actor.principal.id)).collect()
     }
