@@ -107,8 +107,11 @@ impl AdminHandler {
             .principal;
         let amr: Vec<String> =
             caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted =
-            self.visibility.compiled_policies(&state)?.request_access(&user, &access, (now, &amr));
+        let permitted = self.visibility.compiled_policies(&state)?.decide_access_request(
+            &user,
+            &access,
+            (now, &amr),
+        );
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
         let (reason, basis) = (request.reason, state.access_basis(&user.id));

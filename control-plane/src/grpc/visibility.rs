@@ -55,7 +55,7 @@ impl DatabaseVisibility {
             let environment = state.environments.get(&database.environment);
             let is_protected = environment.is_none_or(|it| it.is_protected());
             let subject = PolicySubject { actor, database, is_protected, epoch: state.epoch };
-            matches!(policies.connect(&subject, &context).verdict, Verdict::Allow)
+            matches!(policies.decide_connect(&subject, &context).verdict, Verdict::Allow)
         };
         all.filter(may_connect).map(redacted_database).collect()
     }
@@ -68,7 +68,7 @@ impl DatabaseVisibility {
             is_recorded,
         };
         Ok(v1::ListRulesReply {
-            rules: self.compiled_policies(state)?.list().into_iter().map(wire).collect(),
+            rules: self.compiled_policies(state)?.rule_summaries().into_iter().map(wire).collect(),
         })
     }
 

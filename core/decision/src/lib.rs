@@ -27,4 +27,6 @@ pub use labels::is_label_only;
 pub use recent_renames::{REMEMBERED, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
 pub use untrusted::tags_read;
-pub use writ_policy::session::{PolicyContext, SessionRules, connect, refusal, role_of};
+pub use writ_policy::session::{
+    PolicyContext, SessionRules, authorize_connection, builtin_denial, mapped_role,
+};

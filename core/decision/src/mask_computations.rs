@@ -44,7 +44,7 @@ pub(crate) fn computation_denial(
     };
     DecisionOutcome::new(
         facts,
-        crate::refusal(RULE, denial, request.policy.subject.epoch),
+        crate::builtin_denial(RULE, denial, request.policy.subject.epoch),
         sqlstate::REFUSED,
     )
 }

@@ -14,7 +14,7 @@ use writ_model::{
     Verdict,
 };
 use writ_policy::session::EXHAUSTED_RULE;
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_near};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_using};
 
 use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
@@ -161,7 +161,8 @@ impl UnrecordedInputs {
     /// Derives the values from the strings in the rules of all policy sets that take part.
     #[must_use]
     pub fn new(files: &[PolicyFile]) -> Self {
-        let distinct = |attributes| strings_near(files, attributes).map(BTreeSet::from_iter);
+        let distinct =
+            |attributes| strings_in_rules_using(files, attributes).map(BTreeSet::from_iter);
         let logins = distinct(&["amr", "acr", "auth_time"]).into_iter().flat_map(|amr| {
             let levels = distinct(&["acr"]).into_iter().flatten().chain([String::new()]);
             levels.map(move |acr| AuthenticationFacts { auth_time: 0, acr, amr: amr.clone() })
@@ -294,7 +295,7 @@ impl RecordedDecision<'_> {
                 decision: session.decide_facts(self.facts, self.sensitive),
                 masks,
             },
-            Err(denial) => refused(crate::refusal("masks", denial, writ_model::Epoch(0))),
+            Err(denial) => refused(crate::builtin_denial("masks", denial, writ_model::Epoch(0))),
         }
     }
 

@@ -7,7 +7,7 @@ use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind,
     Verdict,
 };
-use writ_policy::session::{PolicyContext, refusal};
+use writ_policy::session::{PolicyContext, builtin_denial};
 use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_strings};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
@@ -194,7 +194,8 @@ impl DecisionRequest<'_> {
         let rewritten = match self.add_label_to_sql(analysis, rewritten) {
             Ok(rewritten) => rewritten,
             Err(denial) => {
-                let decision = refusal(labels::LABEL_RULE, denial, self.policy.subject.epoch);
+                let decision =
+                    builtin_denial(labels::LABEL_RULE, denial, self.policy.subject.epoch);
                 return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
             }
         };

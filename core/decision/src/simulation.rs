@@ -177,11 +177,13 @@ impl<'a> SimulatedSession<'a> {
         let subject = PolicySubject { actor, database, is_protected, epoch: Epoch(0) };
         let refused = |denial| Decision {
             verdict: Verdict::Deny(denial),
-            ..policies.connect(&subject, context)
+            ..policies.decide_connect(&subject, context)
         };
-        let limits = crate::connect(policies, &subject, context).map_err(refused)?;
-        let role = crate::role_of(database, actor, context.delegated.as_deref())
-            .map_err(|it| crate::refusal(writ_policy::session::ROLE_RULE, it, subject.epoch))?;
+        let limits = crate::authorize_connection(policies, &subject, context).map_err(refused)?;
+        let role =
+            crate::mapped_role(database, actor, context.delegated.as_deref()).map_err(|it| {
+                crate::builtin_denial(writ_policy::session::ROLE_RULE, it, subject.epoch)
+            })?;
         Ok(Self { policies, subject, context, limits, role })
     }
 
@@ -241,7 +243,7 @@ impl<'a> SimulatedSession<'a> {
         let masks = match masks {
             Ok(masks) => masks,
             Err(denial) => {
-                let decision = crate::refusal("masks", denial.clone(), self.subject.epoch);
+                let decision = crate::builtin_denial("masks", denial.clone(), self.subject.epoch);
                 return DecisionOutcome::new(
                     StatementFacts::default(),
                     decision,

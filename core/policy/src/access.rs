@@ -8,11 +8,11 @@ use writ_model::{
 
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ExtraEntities, PolicySubject, access_context, database_uid, entities,
+    BuildError, ExtraEntities, PolicySubject, access_context, build_entities, database_uid,
     principal_entity, principal_uid, uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{broken, errored, forbidden};
+use crate::explain::{build_error_denial, evaluation_error_denial, forbid_denial};
 use crate::holds;
 
 pub(crate) const SCHEMA: &str = include_str!("../pack/temporary.cedarschema");
@@ -25,7 +25,7 @@ pub(crate) const DEPLOY: &str = "RequestDeployment";
 const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// Returns the action of a rule that is written as `action == …`.
-pub(crate) fn only_action(policy: &Policy) -> Option<&'static str> {
+pub(crate) fn single_action(policy: &Policy) -> Option<&'static str> {
     let ActionConstraint::Eq(action) = policy.action_constraint() else { return None };
     ["WithoutApproval", REQUEST, BREAK_GLASS, DEPLOY]
         .into_iter()
@@ -33,17 +33,17 @@ pub(crate) fn only_action(policy: &Policy) -> Option<&'static str> {
 }
 
 /// Returns true if a rule names an action of temporary access. A rule about all actions does not.
-pub(crate) fn is_about_access(policy: &Policy) -> bool {
+pub(crate) fn is_temporary_access_rule(policy: &Policy) -> bool {
     policy.action_constraint() != ActionConstraint::Any
-        && crate::limits::covers_any(policy, |action| {
+        && crate::limits::applies_to_any_action(policy, |action| {
             [REQUEST, BREAK_GLASS, DEPLOY].contains(&action)
         })
 }
 
 /// Parses `@max_duration`.
-pub(crate) fn duration_max(policy: &Policy) -> Result<DurationMs, String> {
-    let permits_access = policy.effect() == Effect::Permit && is_about_access(policy);
-    match holds::duration(policy, "max_duration")? {
+pub(crate) fn parse_max_duration(policy: &Policy) -> Result<DurationMs, String> {
+    let permits_access = policy.effect() == Effect::Permit && is_temporary_access_rule(policy);
+    match holds::parse_duration_annotation(policy, "max_duration")? {
         None => Ok(DURATION_DEFAULT),
         Some(_) if !permits_access => Err(format!(
             "@max_duration is only valid on a rule that permits {REQUEST}, {BREAK_GLASS} or {DEPLOY}; remove it"
@@ -60,7 +60,7 @@ impl Policies {
     /// terms. `amr` has the authentication methods of the user's login.
     ///
     /// If several rules permit the duration, the one with the shortest `@max_duration` applies.
-    pub fn request_access(
+    pub fn decide_access_request(
         &self,
         user: &Principal,
         access: &RequestedAccess,
@@ -77,23 +77,23 @@ impl Policies {
             let asker = PolicyEvaluator {
                 policies: self,
                 set: &self.access,
-                entities: entities.map_err(BuildError::of)?,
+                entities: entities.map_err(BuildError::from_error)?,
                 context: access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
             let action = if *emergency { BREAK_GLASS } else { REQUEST };
-            Ok(asker.ask(&principal_uid(user)?, action, &uid("Group", group.as_str())?))
+            Ok(asker.authorize(&principal_uid(user)?, action, &uid("Group", group.as_str())?))
         };
         let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
-        let rules = permitting(ask(), user, (&what, "group"), *duration)?;
+        let rules = permitting_rules(ask(), user, (&what, "group"), *duration)?;
         let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
         rule.and_then(|rule| Some((rule.id.clone(), rule.hold.as_ref()?.terms.clone())))
-            .ok_or_else(no_approvers)
+            .ok_or_else(no_approvers_denial)
     }
 
     /// Decides whether a principal may request a deployment. Returns the rules that permit it, and terms that
     /// satisfy all of them.
-    pub fn request_deployment(
+    pub fn decide_deployment(
         &self,
         subject: &PolicySubject<'_>,
         duration: DurationMs,
@@ -104,23 +104,27 @@ impl Policies {
             let asker = PolicyEvaluator {
                 policies: self,
                 set: &self.access,
-                entities: entities(subject, &[].into(), &[], &ExtraEntities::default())?,
+                entities: build_entities(subject, &[].into(), &[], &ExtraEntities::default())?,
                 context: access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
-            Ok(asker.ask(&principal_uid(requester)?, DEPLOY, &database_uid(subject)?))
+            Ok(asker.authorize(&principal_uid(requester)?, DEPLOY, &database_uid(subject)?))
         };
         let what = format!("a deployment to {}", subject.database.name);
         // A long run must not escape the approvers of a rule that permits only short ones.
-        permitting(ask(), requester, (&what, "database"), duration)?;
-        let rules = permitting(ask(), requester, (&what, "database"), DurationMs(0))?;
+        permitting_rules(ask(), requester, (&what, "database"), duration)?;
+        let rules = permitting_rules(ask(), requester, (&what, "database"), DurationMs(0))?;
         let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
-        let terms = holds::combine(holds, &subject.database.owner, &StatementFacts::default())?;
-        Ok((rules.iter().map(|rule| rule.id.clone()).collect(), terms.ok_or_else(no_approvers)?))
+        let terms =
+            holds::combine_holds(holds, &subject.database.owner, &StatementFacts::default())?;
+        Ok((
+            rules.iter().map(|rule| rule.id.clone()).collect(),
+            terms.ok_or_else(no_approvers_denial)?,
+        ))
     }
 }
 
-fn no_approvers() -> Denial {
+fn no_approvers_denial() -> Denial {
     Denial {
         reason: "the rule names no approvers".to_owned(),
         next_step: "ask a policy author to correct it".to_owned(),
@@ -129,13 +133,13 @@ fn no_approvers() -> Denial {
 
 /// Returns the rules that permit a request of this duration. `what` describes the request, and `resource` is
 /// the kind of object that it is for.
-fn permitting<'p>(
+fn permitting_rules<'p>(
     answer: Result<AuthorizationResult<'p>, BuildError>,
     requester: &Principal,
     (what, resource): (&str, &str),
     duration: DurationMs,
 ) -> Result<Vec<&'p CompiledRule>, Denial> {
-    let mut rules = match answer.map_err(|error| broken(&error).1)? {
+    let mut rules = match answer.map_err(|error| build_error_denial(&error).1)? {
         AuthorizationResult::Yes(rules) => rules,
         AuthorizationResult::No(rules) if rules.is_empty() => {
             return Err(Denial {
@@ -145,8 +149,10 @@ fn permitting<'p>(
                 ),
             });
         }
-        AuthorizationResult::No(rules) => return Err(forbidden(&rules).1),
-        AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error).1),
+        AuthorizationResult::No(rules) => return Err(forbid_denial(&rules).1),
+        AuthorizationResult::Broken(rule, error) => {
+            return Err(evaluation_error_denial(rule, &error).1);
+        }
     };
     let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
     rules.retain(|rule| duration <= rule.duration_max);

@@ -8,16 +8,17 @@ use std::borrow::Cow;
 use cedar_policy::EntityUid;
 use writ_model::{OpaqueReason, PrincipalId, StatementFacts};
 
-use crate::decide::{DecisionBuilder, note};
+use crate::decide::{DecisionBuilder, record_matched_rules};
 use crate::entities::{CalledFunction, PolicySubject, function_uid};
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{PolicyDenial, broken, errored, forbidden};
+use crate::explain::{PolicyDenial, build_error_denial, evaluation_error_denial, forbid_denial};
 
 /// Returns the functions to authorize. If `all` is true, harmless functions are included.
-pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
-    let mut found: Vec<CalledFunction> = facts.opaque.iter().filter_map(untrusted).collect();
+pub(crate) fn functions_to_authorize(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
+    let mut found: Vec<CalledFunction> =
+        facts.opaque.iter().filter_map(untrusted_function).collect();
     if all {
-        let harmless = facts.functions.iter().filter_map(|name| called(name, true));
+        let harmless = facts.functions.iter().filter_map(|name| parse_function_name(name, true));
         for function in harmless {
             if !found.iter().any(|f| f.schema == function.schema && f.name == function.name) {
                 found.push(function);
@@ -28,16 +29,16 @@ pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
 }
 
 /// Returns the function that makes a statement opaque, if its name is unambiguous.
-fn untrusted(reason: &OpaqueReason) -> Option<CalledFunction> {
+fn untrusted_function(reason: &OpaqueReason) -> Option<CalledFunction> {
     match reason {
-        OpaqueReason::UntrustedFunction(name) => called(name, false),
+        OpaqueReason::UntrustedFunction(name) => parse_function_name(name, false),
         _ => None,
     }
 }
 
 /// Parses `schema.name`, or the bare name of a built-in function. Returns `None` if `text` is
 /// ambiguous or is not a function name.
-fn called(text: &str, trusted: bool) -> Option<CalledFunction> {
+fn parse_function_name(text: &str, trusted: bool) -> Option<CalledFunction> {
     if text.contains(char::is_whitespace) {
         return None;
     }
@@ -51,7 +52,7 @@ fn called(text: &str, trusted: bool) -> Option<CalledFunction> {
 
 /// Authorizes every function. Returns the facts without the opaque reasons of the functions that
 /// policy permits.
-pub(crate) fn ask<'f>(
+pub(crate) fn authorize_calls<'f>(
     asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     s: &PolicySubject<'_>,
@@ -59,9 +60,10 @@ pub(crate) fn ask<'f>(
     tally: &mut DecisionBuilder,
 ) -> Result<Cow<'f, StatementFacts>, PolicyDenial> {
     let mut open = Cow::Borrowed(facts);
-    for function in of(facts, asker.policies.forbids_calls) {
-        if permitted(asker, principals, s, &function, tally)? {
-            let opened = |reason: &OpaqueReason| untrusted(reason).as_ref() == Some(&function);
+    for function in functions_to_authorize(facts, asker.policies.forbids_calls) {
+        if is_call_permitted(asker, principals, s, &function, tally)? {
+            let opened =
+                |reason: &OpaqueReason| untrusted_function(reason).as_ref() == Some(&function);
             if open.opaque.iter().any(opened) {
                 open.to_mut().opaque.retain(|reason| !opened(reason));
             }
@@ -72,22 +74,24 @@ pub(crate) fn ask<'f>(
 
 /// Returns true if every principal in the chain may call the function. Fails if a rule forbids the
 /// call.
-fn permitted(
+fn is_call_permitted(
     asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     s: &PolicySubject<'_>,
     function: &CalledFunction,
     tally: &mut DecisionBuilder,
 ) -> Result<bool, PolicyDenial> {
-    let resource = function_uid(s, function).map_err(|e| broken(&e))?;
+    let resource = function_uid(s, function).map_err(|e| build_error_denial(&e))?;
     let mut all = true;
     for (id, principal) in principals {
-        tally.asked = Some(id.clone());
-        match asker.ask(principal, "Call", &resource) {
-            AuthorizationResult::Yes(rules) => note(&rules, tally),
+        tally.current_principal = Some(id.clone());
+        match asker.authorize(principal, "Call", &resource) {
+            AuthorizationResult::Yes(rules) => record_matched_rules(&rules, tally),
             AuthorizationResult::No(rules) if rules.is_empty() => all = false,
-            AuthorizationResult::No(rules) => return Err(forbidden(&rules)),
-            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+            AuthorizationResult::No(rules) => return Err(forbid_denial(&rules)),
+            AuthorizationResult::Broken(rule, error) => {
+                return Err(evaluation_error_denial(rule, &error));
+            }
         }
     }
     Ok(all)

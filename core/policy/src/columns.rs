@@ -12,9 +12,9 @@ use writ_model::{ColumnMasks, ColumnRef, RelationUse, StatementFacts, StatementK
 
 use crate::compile::{MASK_ACTIONS, Policies};
 use crate::entities::{ColumnResource, ColumnSensitivity};
-use crate::limits::{covers, covers_any};
+use crate::limits::{applies_to_action, applies_to_any_action};
 use crate::tokens::CedarToken::Word;
-use crate::tokens::{mentions, tokens};
+use crate::tokens::{mentions_any, tokenize};
 
 /// The actions that column rules apply to.
 const ACTIONS: [&str; 4] = ["Read", "Write", "Export", "WithoutApproval"];
@@ -23,12 +23,12 @@ const ACTIONS: [&str; 4] = ["Read", "Write", "Export", "WithoutApproval"];
 pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
     let text = policy.to_string();
     let names_part_of_table = policy.effect() == Effect::Forbid
-        && mentions(&text, &["name"])
-        && tokens(&text).windows(2).any(|it| matches!(it, [(_, Word("in")), (_, Word("Table"))]));
-    let is_one = covers_any(policy, |action| ACTIONS.contains(&action))
-        && (mentions(&text, &["Column", "tag", "masked", "table"]) || names_part_of_table);
+        && mentions_any(&text, &["name"])
+        && tokenize(&text).windows(2).any(|it| matches!(it, [(_, Word("in")), (_, Word("Table"))]));
+    let is_one = applies_to_any_action(policy, |action| ACTIONS.contains(&action))
+        && (mentions_any(&text, &["Column", "tag", "masked", "table"]) || names_part_of_table);
     let has_other_use = policy.action_constraint() == ActionConstraint::Any
-        || covers_any(policy, |action| {
+        || applies_to_any_action(policy, |action| {
             MASK_ACTIONS.contains(&action) || action == "WithoutApproval"
         });
     if is_one && policy.effect() == Effect::Permit && !has_other_use {
@@ -94,7 +94,8 @@ impl Policies {
     ) -> Vec<(&'f RelationUse, Vec<&'static str>)> {
         let exports = facts.kinds.contains(&StatementKind::CopyOut);
         let of = |own: &[&'static str]| -> Vec<&'static str> {
-            let is_ruled = |action: &&str| self.columns.policies().any(|rule| covers(rule, action));
+            let is_ruled =
+                |action: &&str| self.columns.policies().any(|rule| applies_to_action(rule, action));
             own.iter().copied().chain(["WithoutApproval"]).filter(is_ruled).collect()
         };
         let (read, write) =

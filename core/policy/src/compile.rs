@@ -13,7 +13,9 @@ use writ_model::{DurationMs, MaskKind, RuleId};
 
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
-use crate::limits::{LIMITS, RuleLimits, covers, covers_any, missing_byte_budget};
+use crate::limits::{
+    LIMITS, RuleLimits, applies_to_action, applies_to_any_action, byte_budget_warning,
+};
 use crate::{access, columns, holds, session_terms, tokens};
 
 /// The action that permits seeing a column unmasked.
@@ -77,20 +79,20 @@ pub struct PolicyProblem {
 }
 
 impl PolicyProblem {
-    fn place(&self) -> (&str, usize, usize) {
+    fn location(&self) -> (&str, usize, usize) {
         (&self.file, self.line, self.column)
     }
 }
 
 /// All errors in a policy set. They are displayed one per line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", lines(problems))]
+#[error("{}", format_problems(problems))]
 pub struct PolicyError {
     /// Never empty.
     pub problems: Vec<PolicyProblem>,
 }
 
-fn lines(problems: &[PolicyProblem]) -> String {
+fn format_problems(problems: &[PolicyProblem]) -> String {
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
@@ -139,7 +141,7 @@ pub struct Policies {
     /// The rules of `set` that have `@exempt_from`.
     pub(crate) exemptions: PolicySet,
     /// True if a column rule reads `resource.masked`.
-    pub(crate) asks_masked: bool,
+    pub(crate) reads_masked_flag: bool,
     warnings: Vec<PolicyProblem>,
     pub(crate) rules: HashMap<PolicyId, CompiledRule>,
     /// True if all columns with the same tag get the same result, so that one request per tag is
@@ -153,7 +155,7 @@ pub struct Policies {
     pub(crate) forbids_calls: bool,
     wants_estimates: bool,
     counts_usage: bool,
-    looks_at_time: bool,
+    depends_on_time: bool,
 }
 
 impl Policies {
@@ -170,19 +172,21 @@ impl Policies {
     /// This is the only validation of a policy set. Every component that writes, accepts or uses a
     /// set calls it, and any set that passes can be evaluated.
     pub fn compile(files: &[PolicyFile]) -> Result<Self, PolicyError> {
-        match depth::of_files(files) {
-            Ok(depth) => depth::on_stack(depth, || Self::compile_deep(files, depth)),
+        match depth::max_depth_of_files(files) {
+            Ok(depth) => {
+                depth::with_stack_for_depth(depth, || Self::compile_with_depth(files, depth))
+            }
             Err((file, DepthExceeded(offset))) => {
                 let message = format!(
                     "the rule is nested deeper than {DEPTH_MAX} levels; split it into several rules, or use a list such as \
                      `principal is User && [User::\"a\", User::\"b\"].contains(principal)`"
                 );
-                Err(PolicyError { problems: vec![at(file, offset, &message)] })
+                Err(PolicyError { problems: vec![problem_at_offset(file, offset, &message)] })
             }
         }
     }
 
-    fn compile_deep(files: &[PolicyFile], depth: usize) -> Result<Self, PolicyError> {
+    fn compile_with_depth(files: &[PolicyFile], depth: usize) -> Result<Self, PolicyError> {
         let mut problems = Vec::new();
         let mut policies = Self {
             depth,
@@ -190,7 +194,7 @@ impl Policies {
             access: PolicySet::new(),
             columns: PolicySet::new(),
             exemptions: PolicySet::new(),
-            asks_masked: false,
+            reads_masked_flag: false,
             warnings: Vec::new(),
             rules: HashMap::new(),
             masks_by_tag: false,
@@ -199,7 +203,7 @@ impl Policies {
             forbids_calls: false,
             wants_estimates: false,
             counts_usage: false,
-            looks_at_time: false,
+            depends_on_time: false,
         };
         let validator = |text| {
             Schema::from_cedarschema_str(text).map(|(it, _)| Validator::new(it)).map_err(Box::new)
@@ -217,14 +221,14 @@ impl Policies {
             }
         };
         for file in files {
-            policies.add(file, &validators, &mut problems);
+            policies.add_file(file, &validators, &mut problems);
         }
-        policies.masks_by_tag = policies.set.policies().all(sees_only_tags);
-        policies.note_wants();
+        policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
+        policies.detect_used_features();
         policies.check_exemptions(files, &mut problems);
         // The validator reports an error once per action of a rule. Keep one per location.
-        problems.sort_by(|a, b| a.place().cmp(&b.place()).then(a.message.cmp(&b.message)));
-        problems.dedup_by(|a, b| a.place() == b.place());
+        problems.sort_by(|a, b| a.location().cmp(&b.location()).then(a.message.cmp(&b.message)));
+        problems.dedup_by(|a, b| a.location() == b.location());
         if problems.is_empty() { Ok(policies) } else { Err(PolicyError { problems }) }
     }
 
@@ -249,8 +253,8 @@ impl Policies {
 
     /// Returns true if a rule may depend on the current time.
     #[must_use]
-    pub fn looks_at_time(&self) -> bool {
-        self.looks_at_time
+    pub fn depends_on_time(&self) -> bool {
+        self.depends_on_time
     }
 
     /// Returns the likely mistakes that do not make the set invalid.
@@ -268,7 +272,7 @@ impl Policies {
 
     /// Returns each rule as it is written, by id.
     #[must_use]
-    pub fn sources(&self) -> BTreeMap<&RuleId, &str> {
+    pub fn rule_sources(&self) -> BTreeMap<&RuleId, &str> {
         self.rules.values().map(|rule| (&rule.id, rule.source.as_str())).collect()
     }
 
@@ -282,13 +286,13 @@ impl Policies {
             );
             let place = files.iter().find_map(|file| Some((file, file.text.find(&rule.source)?)));
             let place = place.or_else(|| Some((files.last()?, 0)));
-            problems.extend(place.map(|(file, offset)| at(file, offset, &message)));
+            problems.extend(place.map(|(file, offset)| problem_at_offset(file, offset, &message)));
         }
     }
 
     /// Lists the rules, ordered by id.
     #[must_use]
-    pub fn list(&self) -> Vec<RuleSummary> {
+    pub fn rule_summaries(&self) -> Vec<RuleSummary> {
         let summary = |policy: &Policy| {
             let rule = self.rules.get(policy.id())?;
             let of_sessions = |action: &str| MASK_ACTIONS.contains(&action) || action == "Connect";
@@ -300,8 +304,8 @@ impl Policies {
             Some(RuleSummary {
                 id: rule.id.clone(),
                 effect,
-                is_recorded: covers_any(policy, |action| !of_sessions(action))
-                    && (effect == "hold" || !access::is_about_access(policy)),
+                is_recorded: applies_to_any_action(policy, |action| !of_sessions(action))
+                    && (effect == "hold" || !access::is_temporary_access_rule(policy)),
             })
         };
         let all = self.set.policies().chain(self.access.policies());
@@ -312,21 +316,24 @@ impl Policies {
 
     /// Records which features the rules use. Some checks search the rule text, and so may give
     /// false positives but no false negatives.
-    fn note_wants(&mut self) {
+    fn detect_used_features(&mut self) {
         let says = |word: &str| self.set.policies().any(|p| p.to_string().contains(word));
         let has_budgets = self.rules.values().any(|rule| rule.limits.has_budget());
         self.counts_usage = has_budgets || says("_last_hour");
         self.wants_estimates = says("rows_expected");
-        let timed = |p: &Policy| words(&p.to_string()).any(|w| TIME_WORDS.contains(&w));
-        self.looks_at_time = self.set.policies().any(timed);
-        let forbids = |p: &Policy| p.effect() == Effect::Forbid && covers(p, "Call");
+        let timed = |p: &Policy| split_words(&p.to_string()).any(|w| TIME_WORDS.contains(&w));
+        self.depends_on_time = self.set.policies().any(timed);
+        let forbids = |p: &Policy| p.effect() == Effect::Forbid && applies_to_action(p, "Call");
         self.forbids_calls = self.set.policies().any(forbids);
-        let permits =
-            |action| self.set.policies().any(|p| p.effect() == Effect::Permit && covers(p, action));
+        let permits = |action| {
+            self.set
+                .policies()
+                .any(|p| p.effect() == Effect::Permit && applies_to_action(p, action))
+        };
         (self.permits_match, self.permits_computing) = (permits(MATCH), permits(COMPUTE_ON_MASK));
     }
 
-    fn add(
+    fn add_file(
         &mut self,
         file: &PolicyFile,
         validators: &[Validator; 2],
@@ -335,29 +342,35 @@ impl Policies {
         let parsed = match PolicySet::from_str(&file.text) {
             Ok(parsed) => parsed,
             Err(found) => {
-                problems.extend(found.iter().map(|e| located(file, e, e.to_string())));
+                problems
+                    .extend(found.iter().map(|e| problem_from_diagnostic(file, e, e.to_string())));
                 return;
             }
         };
         if parsed.templates().next().is_some() {
-            problems.push(at(file, 0, "templates are not supported; write out the policy"));
+            problems.push(problem_at_offset(
+                file,
+                0,
+                "templates are not supported; write out the policy",
+            ));
         }
         for (validator, of_access) in validators.iter().zip([false, true]) {
             let mut own = PolicySet::new();
-            let policies = parsed.policies().filter(|it| access::is_about_access(it) == of_access);
+            let policies =
+                parsed.policies().filter(|it| access::is_temporary_access_rule(it) == of_access);
             // The ids in one file are distinct, so adding cannot fail.
             policies.for_each(|policy| _ = own.add(policy.clone()));
-            validate(file, &own, validator, problems);
+            validate_against_schema(file, &own, validator, problems);
         }
         for policy in parsed.policies() {
             let source = policy.to_string();
             let offset = file.text.find(source.trim()).unwrap_or(0);
-            if let Some(warning) = missing_byte_budget(policy) {
-                self.warnings.push(at(file, offset, &warning));
+            if let Some(warning) = byte_budget_warning(policy) {
+                self.warnings.push(problem_at_offset(file, offset, &warning));
             }
             match self.add_policy(file, policy) {
                 Ok(()) => {}
-                Err(message) => problems.push(at(file, offset, &message)),
+                Err(message) => problems.push(problem_at_offset(file, offset, &message)),
             }
         }
     }
@@ -368,16 +381,17 @@ impl Policies {
             None => format!("{}/{}", file.name, policy.id()),
         };
         let id: RuleId = name.parse().map_err(|e| format!("@id(\"{name}\"): {e}"))?;
-        let rule = rule(id, policy)?;
+        let rule = compile_rule(id, policy)?;
         let id = PolicyId::new(&name);
-        let set = if access::is_about_access(policy) { &mut self.access } else { &mut self.set };
+        let set =
+            if access::is_temporary_access_rule(policy) { &mut self.access } else { &mut self.set };
         if self.rules.contains_key(&id) || set.add(policy.new_id(id.clone())).is_err() {
             return Err(format!("a rule with @id(\"{name}\") already exists; rename this one"));
         }
         // The id is new in `set`, and so in its subsets.
-        if !access::is_about_access(policy) && columns::is_column_rule(policy)? {
+        if !access::is_temporary_access_rule(policy) && columns::is_column_rule(policy)? {
             _ = self.columns.add(policy.new_id(id.clone()));
-            self.asks_masked |= tokens::mentions(&rule.source, &["masked"]);
+            self.reads_masked_flag |= tokens::mentions_any(&rule.source, &["masked"]);
         }
         if !rule.exempts.is_empty() {
             _ = self.exemptions.add(policy.new_id(id.clone()));
@@ -387,7 +401,7 @@ impl Policies {
     }
 }
 
-fn validate(
+fn validate_against_schema(
     file: &PolicyFile,
     parsed: &PolicySet,
     validator: &Validator,
@@ -397,13 +411,13 @@ fn validate(
     let sound = checked.validation_passed();
     for error in checked.validation_errors() {
         let message = with_rule_id(parsed, error.policy_id(), error.to_string());
-        problems.push(located(file, error, message));
+        problems.push(problem_from_diagnostic(file, error, message));
     }
     for warning in checked.validation_warnings() {
         // A `forbid` that can never apply would silently protect nothing.
         if sound && matches!(warning, ValidationWarning::ImpossiblePolicy(_)) {
             let message = with_rule_id(parsed, warning.policy_id(), warning.to_string());
-            problems.push(located(file, warning, message));
+            problems.push(problem_from_diagnostic(file, warning, message));
         }
     }
 }
@@ -411,28 +425,28 @@ fn validate(
 /// The context attributes that depend on the current time.
 const TIME_WORDS: [&str; 3] = ["now", "hour", "weekday"];
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
+fn split_words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
 /// Returns true if `policy` cannot distinguish two columns with the same tag. The check searches
 /// the rule text and returns false when in doubt.
-fn sees_only_tags(policy: &Policy) -> bool {
+fn depends_only_on_tags(policy: &Policy) -> bool {
     let any_resource =
         matches!(policy.resource_constraint(), ResourceConstraint::Any | ResourceConstraint::Is(_));
     let text = policy.to_string();
     let mentions = text.matches("resource").count();
     // The scope itself mentions it once.
     let tags = text.matches("resource.tag ").count() + text.matches("resource.tag)").count();
-    !MASK_ACTIONS.iter().any(|action| covers(policy, action))
+    !MASK_ACTIONS.iter().any(|action| applies_to_action(policy, action))
         || (any_resource && mentions == tags + 1)
 }
 
 /// Returns the mask for the columns that `policy` hides.
-fn mask(policy: &Policy) -> Result<MaskKind, String> {
+fn parse_mask_annotation(policy: &Policy) -> Result<MaskKind, String> {
     let Some(kind) = policy.annotation("mask") else { return Ok(MaskKind::Redact) };
     let kind = kind.parse().map_err(|e| format!("@mask: {e}"))?;
-    if policy.effect() == Effect::Forbid && covers(policy, UNMASKED) {
+    if policy.effect() == Effect::Forbid && applies_to_action(policy, UNMASKED) {
         return Ok(kind);
     }
     // On a `permit` it would look like a mask, and show everything.
@@ -441,7 +455,7 @@ fn mask(policy: &Policy) -> Result<MaskKind, String> {
         .to_owned())
 }
 
-fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
+fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
     let known = [ANNOTATIONS.as_slice(), &LIMITS, &session_terms::ANNOTATIONS].concat();
     if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known.contains(key)) {
         // A misspelled @audit or @quorum would silently weaken the rule.
@@ -460,16 +474,16 @@ fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         Some(other) => return Err(format!("@record(\"{other}\") is not known; write \"redact\"")),
     };
     Ok(CompiledRule {
-        limits: RuleLimits::of(policy)?,
-        session: session_terms::of_rule(policy)?,
+        limits: RuleLimits::from_policy(policy)?,
+        session: session_terms::parse_session_terms(policy)?,
         redact_record,
         reason: text("reason"),
         next_step: text("next_step"),
-        hold: RuleHold::of(&id, policy)?,
-        exempts: holds::exemptions(policy)?,
+        hold: RuleHold::from_policy(&id, policy)?,
+        exempts: holds::parse_exemptions(policy)?,
         source: policy.to_string().trim().to_owned(),
-        duration_max: access::duration_max(policy)?,
-        mask: mask(policy)?,
+        duration_max: access::parse_max_duration(policy)?,
+        mask: parse_mask_annotation(policy)?,
         strict,
         id,
     })
@@ -483,16 +497,20 @@ fn with_rule_id(parsed: &PolicySet, generated: &PolicyId, message: String) -> St
     }
 }
 
-fn located(file: &PolicyFile, error: &dyn Diagnostic, mut message: String) -> PolicyProblem {
+fn problem_from_diagnostic(
+    file: &PolicyFile,
+    error: &dyn Diagnostic,
+    mut message: String,
+) -> PolicyProblem {
     let offset = error.labels().and_then(|mut l| l.next()).map_or(0, |label| label.offset());
     match error.help() {
         Some(help) => message = format!("{message} ({help})"),
         None => message.push_str("; correct it and check again with `writ policy check`"),
     }
-    at(file, offset, &message)
+    problem_at_offset(file, offset, &message)
 }
 
-fn at(file: &PolicyFile, offset: usize, message: &str) -> PolicyProblem {
-    let (line, column) = tokens::position(&file.text, offset);
+fn problem_at_offset(file: &PolicyFile, offset: usize, message: &str) -> PolicyProblem {
+    let (line, column) = tokens::line_and_column(&file.text, offset);
     PolicyProblem { file: file.name.clone(), line, column, message: message.to_owned() }
 }

@@ -11,11 +11,13 @@ use writ_model::{
 use crate::calls;
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid,
-    context, database_uid, entities, principal_uid, schema_uid, table_uid,
+    BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, build_context,
+    build_entities, column_uid, database_uid, principal_uid, schema_uid, table_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
+use crate::explain::{
+    PolicyDenial, build_error_denial, default_denial, evaluation_error_denial, forbid_denial,
+};
 use crate::holds::{self, RuleHold};
 use crate::limits::RuleLimits;
 
@@ -29,7 +31,7 @@ pub(crate) struct DecisionBuilder {
     /// True if observe mode may lift the holds.
     is_observed: bool,
     /// The principal of the current request.
-    pub(crate) asked: Option<PrincipalId>,
+    pub(crate) current_principal: Option<PrincipalId>,
 }
 
 /// The result of one check. Evaluation stops at the first denial.
@@ -38,14 +40,16 @@ pub(crate) type CheckResult = Result<(), PolicyDenial>;
 impl Policies {
     /// Decides whether the actor may connect to the database.
     #[must_use]
-    pub fn connect(&self, s: &PolicySubject<'_>, c: &RequestContext) -> Decision {
-        let facts = no_statement();
-        self.run(s, c, &facts, &[], |asker, principals, tally| {
-            let question =
-                RequiredPermission::new("Connect", database_uid(s).map_err(|e| broken(&e))?);
+    pub fn decide_connect(&self, s: &PolicySubject<'_>, c: &RequestContext) -> Decision {
+        let facts = empty_facts();
+        self.build_decision(s, c, &facts, &[], |asker, principals, tally| {
+            let question = RequiredPermission::new(
+                "Connect",
+                database_uid(s).map_err(|e| build_error_denial(&e))?,
+            );
             for (id, principal) in principals {
-                tally.asked = Some(id.clone());
-                require(asker, principal, &question, &facts, tally)?;
+                tally.current_principal = Some(id.clone());
+                require_permission(asker, principal, &question, &facts, tally)?;
             }
             Ok(())
         })
@@ -60,22 +64,22 @@ impl Policies {
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Decision {
-        self.run(s, c, facts, sensitive, |asker, principals, tally| {
+        self.build_decision(s, c, facts, sensitive, |asker, principals, tally| {
             // Functions that policy permits by name no longer make the statement opaque.
-            let facts = &calls::ask(asker, principals, s, facts, tally)?;
-            let questions = questions(s, facts).map_err(|e| broken(&e))?;
-            let held = without_approval(s, facts).map_err(|e| broken(&e))?;
+            let facts = &calls::authorize_calls(asker, principals, s, facts, tally)?;
+            let questions = required_permissions(s, facts).map_err(|e| build_error_denial(&e))?;
+            let held = without_approval_requests(s, facts).map_err(|e| build_error_denial(&e))?;
             for (id, principal) in principals {
-                tally.asked = Some(id.clone());
+                tally.current_principal = Some(id.clone());
                 for question in &questions {
-                    require(asker, principal, question, facts, tally)?;
+                    require_permission(asker, principal, question, facts, tally)?;
                 }
             }
             self.check_columns(asker, (s, c), (facts, sensitive), tally)?;
             for (id, principal) in principals {
-                tally.asked = Some(id.clone());
+                tally.current_principal = Some(id.clone());
                 for question in &held {
-                    approval(asker, principal, question, facts, tally)?;
+                    check_approval_needed(asker, principal, question, facts, tally)?;
                 }
             }
             Ok(())
@@ -95,9 +99,12 @@ impl Policies {
         }
         // Masks are evaluated independently of any statement.
         let of_session = RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
-        let masks =
-            self.try_masks(s, &of_session, if self.asks_masked { sensitive } else { &[] })?;
-        let principals = principals(s).map_err(|e| broken(&e))?;
+        let masks = self.evaluate_masks(
+            s,
+            &of_session,
+            if self.reads_masked_flag { sensitive } else { &[] },
+        )?;
+        let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
         for round in self.column_requests(facts, sensitive, &masks) {
             let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
             let parents =
@@ -105,23 +112,27 @@ impl Policies {
             let asker = PolicyEvaluator {
                 policies: self,
                 set: &self.columns,
-                entities: entities(s, &parents, &columns, &ExtraEntities::default())
-                    .map_err(|e| broken(&e))?,
+                entities: build_entities(s, &parents, &columns, &ExtraEntities::default())
+                    .map_err(|e| build_error_denial(&e))?,
                 context: tables.context.clone(),
                 authorizer: Authorizer::new(),
             };
             for (column, (_, actions)) in &round {
-                let resource = column_uid(s, column).map_err(|e| broken(&e))?;
+                let resource = column_uid(s, column).map_err(|e| build_error_denial(&e))?;
                 for (action, (id, principal)) in
                     actions.iter().flat_map(|it| principals.iter().map(move |who| (*it, who)))
                 {
-                    tally.asked = Some(id.clone());
+                    tally.current_principal = Some(id.clone());
                     let question = RequiredPermission {
                         action,
                         resource: resource.clone(),
                         unless_forbidden: true,
                     };
-                    let check = if action == "WithoutApproval" { approval } else { require };
+                    let check = if action == "WithoutApproval" {
+                        check_approval_needed
+                    } else {
+                        require_permission
+                    };
                     check(&asker, principal, &question, facts, tally).map_err(
                         |(rules, mut denial)| {
                             denial.reason = format!("{} (column {column})", denial.reason);
@@ -134,7 +145,7 @@ impl Policies {
         Ok(())
     }
 
-    fn run(
+    fn build_decision(
         &self,
         s: &PolicySubject<'_>,
         c: &RequestContext,
@@ -151,23 +162,26 @@ impl Policies {
             is_observed: s.actor.principal.is_in_observe_mode(),
             ..DecisionBuilder::default()
         };
-        let outcome =
-            self.asker(s, c, facts, sensitive).map_err(|e| broken(&e)).and_then(|asker| {
-                let principals = principals(s).map_err(|e| broken(&e))?;
+        let outcome = self
+            .build_evaluator(s, c, facts, sensitive)
+            .map_err(|e| build_error_denial(&e))
+            .and_then(|asker| {
+                let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
         let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
-        let (verdict, rules) = match (outcome, holds::combine(holds, &s.database.owner, facts)) {
-            (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
-            (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
-            (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
-            (Ok(()), Ok(None)) => (Verdict::Allow, rules),
-        };
+        let (verdict, rules) =
+            match (outcome, holds::combine_holds(holds, &s.database.owner, facts)) {
+                (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
+                (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
+                (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
+                (Ok(()), Ok(None)) => (Verdict::Allow, rules),
+            };
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision { verdict, rules: rules.into_iter().collect(), epoch: s.epoch, strict, limits }
     }
 
-    fn asker(
+    fn build_evaluator(
         &self,
         s: &PolicySubject<'_>,
         c: &RequestContext,
@@ -182,7 +196,7 @@ impl Policies {
             .collect();
         let schemas: Vec<&str> =
             facts.defined.schemas.iter().filter_map(Option::as_deref).collect();
-        let functions = calls::of(facts, self.forbids_calls);
+        let functions = calls::functions_to_authorize(facts, self.forbids_calls);
         let below = facts.reads.iter().filter(|read| read.through_view);
         let through_views: Vec<_> =
             below.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
@@ -194,15 +208,15 @@ impl Policies {
         Ok(PolicyEvaluator {
             policies: self,
             set: &self.set,
-            entities: entities(s, &tables, &[], &others)?,
-            context: context(s, c, facts, sensitive)?,
+            entities: build_entities(s, &tables, &[], &others)?,
+            context: build_context(s, c, facts, sensitive)?,
             authorizer: Authorizer::new(),
         })
     }
 }
 
 /// Returns the connected principal and its delegation chain.
-pub(crate) fn principals(
+pub(crate) fn principal_chain_uids(
     s: &PolicySubject<'_>,
 ) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
     let all = std::iter::once(&s.actor.principal).chain(&s.actor.chain);
@@ -210,11 +224,11 @@ pub(crate) fn principals(
 }
 
 /// Returns the facts for a request that does not concern a statement.
-pub(crate) fn no_statement() -> StatementFacts {
+pub(crate) fn empty_facts() -> StatementFacts {
     StatementFacts { extent: WriteExtent::Bounded, ..StatementFacts::default() }
 }
 
-pub(crate) fn administers(kind: StatementKind) -> bool {
+pub(crate) fn is_administrative(kind: StatementKind) -> bool {
     use StatementKind as K;
     matches!(kind, K::Grant | K::Role | K::SetRole | K::Server | K::CopyProgram | K::CopyServerFile)
 }
@@ -236,7 +250,7 @@ impl RequiredPermission {
 
 /// Returns the permissions that the statement needs, ordered so that the first denial is the most
 /// informative.
-fn questions(
+fn required_permissions(
     s: &PolicySubject<'_>,
     facts: &StatementFacts,
 ) -> Result<Vec<RequiredPermission>, BuildError> {
@@ -244,7 +258,7 @@ fn questions(
     let database = database_uid(s)?;
     let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
     let mut asked = Vec::new();
-    if facts.kinds.iter().any(|k| administers(*k)) {
+    if facts.kinds.iter().any(|k| is_administrative(*k)) {
         asked.push(RequiredPermission::new("Administer", database.clone()));
     }
     // E2: these are opaque even where the analysis gave no reason.
@@ -294,7 +308,7 @@ fn questions(
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
 /// database if it uses no table or defines objects.
-fn without_approval(
+fn without_approval_requests(
     s: &PolicySubject<'_>,
     facts: &StatementFacts,
 ) -> Result<Vec<RequiredPermission>, BuildError> {
@@ -315,7 +329,7 @@ fn without_approval(
     Ok(found.into_iter().map(question).collect())
 }
 
-fn require(
+fn require_permission(
     asker: &PolicyEvaluator<'_>,
     principal: &EntityUid,
     question: &RequiredPermission,
@@ -323,24 +337,24 @@ fn require(
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
     let RequiredPermission { action, resource, unless_forbidden } = question;
-    match asker.ask(principal, action, resource) {
+    match asker.authorize(principal, action, resource) {
         AuthorizationResult::Yes(rules) => {
-            note(&rules, tally);
+            record_matched_rules(&rules, tally);
             Ok(())
         }
         AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
         AuthorizationResult::No(rules) if rules.is_empty() => {
-            Err(closed(action, resource.id().unescaped(), facts))
+            Err(default_denial(action, resource.id().unescaped(), facts))
         }
         AuthorizationResult::No(rules) => {
-            note(&rules, tally);
-            Err(forbidden(&rules))
+            record_matched_rules(&rules, tally);
+            Err(forbid_denial(&rules))
         }
-        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
+        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
     }
 }
 
-fn approval(
+fn check_approval_needed(
     asker: &PolicyEvaluator<'_>,
     principal: &EntityUid,
     question: &RequiredPermission,
@@ -348,33 +362,36 @@ fn approval(
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
     let RequiredPermission { action, resource, unless_forbidden } = question;
-    match asker.ask(principal, action, resource) {
+    match asker.authorize(principal, action, resource) {
         AuthorizationResult::Yes(rules) => {
-            note(&rules, tally);
+            record_matched_rules(&rules, tally);
             Ok(())
         }
         AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
         AuthorizationResult::No(rules) if rules.is_empty() => {
-            Err(closed(action, resource.id().unescaped(), facts))
+            Err(default_denial(action, resource.id().unescaped(), facts))
         }
         AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => {
-            Err(forbidden(&rules))
+            Err(forbid_denial(&rules))
         }
         AuthorizationResult::No(mut rules) => {
             let exemptions =
-                match asker.ask_in(&asker.policies.exemptions, principal, action, resource) {
+                match asker.authorize_with(&asker.policies.exemptions, principal, action, resource)
+                {
                     AuthorizationResult::Yes(exemptions) => exemptions,
                     AuthorizationResult::No(_) => Vec::new(),
-                    AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+                    AuthorizationResult::Broken(rule, error) => {
+                        return Err(evaluation_error_denial(rule, &error));
+                    }
                 };
             rules.retain(|rule| !exemptions.iter().any(|it| it.exempts.contains(&rule.id)));
             if rules.is_empty() {
-                note(&exemptions, tally);
+                record_matched_rules(&exemptions, tally);
             }
             if rules.is_empty() || tally.is_observed {
                 add_permit_limits(asker, principal, question, tally)?;
             }
-            note(&rules, tally);
+            record_matched_rules(&rules, tally);
             for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
                 if !tally.holds.contains(hold) {
                     tally.holds.push(hold.clone());
@@ -382,7 +399,7 @@ fn approval(
             }
             Ok(())
         }
-        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
+        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
     }
 }
 
@@ -395,20 +412,21 @@ fn add_permit_limits(
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
     let permits = asker.set.policies().filter(|it| it.effect() == Effect::Permit).cloned();
-    let permits = PolicySet::from_policies(permits).map_err(|e| broken(&BuildError::of(e)))?;
-    match asker.ask_in(&permits, principal, action, resource) {
+    let permits = PolicySet::from_policies(permits)
+        .map_err(|e| build_error_denial(&BuildError::from_error(e)))?;
+    match asker.authorize_with(&permits, principal, action, resource) {
         AuthorizationResult::Yes(mut rules) => {
             rules.retain(|rule| rule.limits != RuleLimits::default());
-            note(&rules, tally);
+            record_matched_rules(&rules, tally);
             Ok(())
         }
         AuthorizationResult::No(_) => Ok(()),
-        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
+        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
     }
 }
 
-pub(crate) fn note(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
-    if let Some(who) = tally.asked.clone() {
+pub(crate) fn record_matched_rules(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
+    if let Some(who) = tally.current_principal.clone() {
         rules.iter().for_each(|rule| rule.limits.add_to(&mut tally.limits, &who, &rule.id));
     }
     tally.rules.extend(rules.iter().map(|r| r.id.clone()));

@@ -8,7 +8,7 @@
 use writ_model::config::PolicyFile;
 
 use crate::tokens::CedarToken::{Sign, Text, Word};
-use crate::tokens::tokens;
+use crate::tokens::tokenize;
 
 /// The maximum depth of an expression. Each nested bracket, and each operator in a chain such as `a
 /// && b && c`, counts as a level.
@@ -23,15 +23,17 @@ const BASE_STACK_BYTES: usize = 512 * 1024;
 pub(crate) struct DepthExceeded(pub(crate) usize);
 
 /// Runs `work` on a stack that is large enough for expressions of `depth` levels.
-pub(crate) fn on_stack<T>(depth: usize, work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_stack_for_depth<T>(depth: usize, work: impl FnOnce() -> T) -> T {
     let needed = BASE_STACK_BYTES + depth * LEVEL_STACK_BYTES;
     stacker::maybe_grow(needed, needed, work)
 }
 
 /// Returns an upper bound on the depth of the deepest rule in `files`.
-pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, DepthExceeded)> {
+pub(crate) fn max_depth_of_files(
+    files: &[PolicyFile],
+) -> Result<usize, (&PolicyFile, DepthExceeded)> {
     files.iter().try_fold(0, |deepest, file| {
-        let depth = of(&file.text).map_err(|too_deep| (file, too_deep))?;
+        let depth = nesting_depth(&file.text).map_err(|too_deep| (file, too_deep))?;
         Ok(deepest.max(depth))
     })
 }
@@ -48,35 +50,35 @@ struct BracketDepth {
     /// The depth of the deepest bracket within the current term.
     brackets: usize,
     /// The greatest depth before the last comma.
-    before: usize,
+    earlier_max: usize,
 }
 
 impl BracketDepth {
-    fn term(&self) -> usize {
+    fn term_depth(&self) -> usize {
         self.terms.max(self.operators + self.brackets)
     }
 
     fn depth(&self) -> usize {
-        self.before.max(self.joins + self.term())
+        self.earlier_max.max(self.joins + self.term_depth())
     }
 
-    fn join(&mut self) {
-        let (joins, terms, before) = (self.joins + 1, self.term(), self.before);
-        *self = Self { joins, terms, before, ..Self::default() };
+    fn on_join_operator(&mut self) {
+        let (joins, terms, before) = (self.joins + 1, self.term_depth(), self.earlier_max);
+        *self = Self { joins, terms, earlier_max: before, ..Self::default() };
     }
 
-    fn separate(&mut self) {
-        *self = Self { before: self.depth(), ..Self::default() };
+    fn on_separator(&mut self) {
+        *self = Self { earlier_max: self.depth(), ..Self::default() };
     }
 }
 
 /// Computes the depth of `text` from its tokens, without parsing. The result is arbitrary for input
 /// that Cedar rejects.
-fn of(text: &str) -> Result<usize, DepthExceeded> {
+fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
     let mut outer: Vec<BracketDepth> = Vec::new();
     let mut group = BracketDepth::default();
     let mut deepest = 0;
-    for (offset, token) in tokens(text) {
+    for (offset, token) in tokenize(text) {
         match token {
             Sign("(" | "[" | "{") => outer.push(std::mem::take(&mut group)),
             Sign(")" | "]" | "}") => {
@@ -84,8 +86,8 @@ fn of(text: &str) -> Result<usize, DepthExceeded> {
                 group = outer.pop().unwrap_or_default();
                 group.brackets = group.brackets.max(inner);
             }
-            Sign("," | ";") => group.separate(),
-            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.join(),
+            Sign("," | ";") => group.on_separator(),
+            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.on_join_operator(),
             Sign("+" | "-" | "*" | "." | "!" | "<" | ">" | "==" | "!=" | "<=" | ">=")
             | Word("in" | "is" | "has" | "like") => group.operators += 1,
             Sign(_) | Word(_) | Text(_) => {}
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn brackets_and_chains_count_and_lists_do_not() {
+    fn brackets_and_operator_chains_add_depth_but_list_items_do_not() {
         let cases = [
             ("", 0),
             ("a", 0),
@@ -121,24 +123,27 @@ mod tests {
             ("a == b.c && d in e && f has g", 4),
         ];
         for (text, depth) in cases {
-            assert_eq!(of(text), Ok(depth), "{text}");
+            assert_eq!(nesting_depth(text), Ok(depth), "{text}");
         }
     }
 
     #[test]
-    fn what_goes_too_deep_is_found_where_it_does() {
-        assert_eq!(of(&"(".repeat(DEPTH_MAX)), Ok(DEPTH_MAX));
-        assert_eq!(of(&"(".repeat(10 * DEPTH_MAX)), Err(DepthExceeded(DEPTH_MAX)));
+    fn exceeding_the_depth_limit_reports_the_offset() {
+        assert_eq!(nesting_depth(&"(".repeat(DEPTH_MAX)), Ok(DEPTH_MAX));
+        assert_eq!(nesting_depth(&"(".repeat(10 * DEPTH_MAX)), Err(DepthExceeded(DEPTH_MAX)));
         let chain = vec!["a"; DEPTH_MAX + 1].join("&&");
-        assert!(of(&chain).is_ok());
-        assert_eq!(of(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
-        assert!(of(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(), "a long list is not deep");
+        assert!(nesting_depth(&chain).is_ok());
+        assert_eq!(nesting_depth(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
+        assert!(
+            nesting_depth(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(),
+            "a long list is not deep"
+        );
     }
 
     #[test]
     fn a_carriage_return_ends_a_comment() {
         let brackets = "(".repeat(DEPTH_MAX + 1);
-        assert!(of(&format!("// comment\r{brackets}")).is_err());
-        assert_eq!(of(&format!("// comment {brackets}")), Ok(0), "control");
+        assert!(nesting_depth(&format!("// comment\r{brackets}")).is_err());
+        assert_eq!(nesting_depth(&format!("// comment {brackets}")), Ok(0), "control");
     }
 }

@@ -57,7 +57,7 @@ impl RequestContext {
 
     /// Returns the context of a request at `now` about which nothing else is known.
     #[must_use]
-    pub fn at(now: Timestamp) -> Self {
+    pub fn at_time(now: Timestamp) -> Self {
         Self {
             now,
             client_address: None,
@@ -102,13 +102,13 @@ impl From<&ColumnSensitivity> for ColumnResource {
 pub(crate) struct BuildError(pub(crate) String);
 
 impl BuildError {
-    pub(crate) fn of(error: impl std::fmt::Display) -> Self {
+    pub(crate) fn from_error(error: impl std::fmt::Display) -> Self {
         Self(error.to_string())
     }
 }
 
 pub(crate) fn uid(kind: &str, id: &str) -> Result<EntityUid, BuildError> {
-    let kind = EntityTypeName::from_str(kind).map_err(BuildError::of)?;
+    let kind = EntityTypeName::from_str(kind).map_err(BuildError::from_error)?;
     Ok(EntityUid::from_type_name_and_id(kind, EntityId::new(id)))
 }
 
@@ -121,12 +121,12 @@ pub fn entity_id(parts: &[&str]) -> String {
     escaped.join("/")
 }
 
-fn text(value: &str) -> RestrictedExpression {
+fn cedar_string(value: &str) -> RestrictedExpression {
     RestrictedExpression::new_string(value.to_owned())
 }
 
-fn texts<T: AsRef<str>>(values: impl IntoIterator<Item = T>) -> RestrictedExpression {
-    RestrictedExpression::new_set(values.into_iter().map(|v| text(v.as_ref())))
+fn string_set<T: AsRef<str>>(values: impl IntoIterator<Item = T>) -> RestrictedExpression {
+    RestrictedExpression::new_set(values.into_iter().map(|v| cedar_string(v.as_ref())))
 }
 
 pub(crate) fn principal_uid(principal: &Principal) -> Result<EntityUid, BuildError> {
@@ -173,13 +173,13 @@ pub(crate) struct CalledFunction {
     pub(crate) trusted: bool,
 }
 
-fn entity(
+fn build_entity(
     id: EntityUid,
     attributes: Vec<(&str, RestrictedExpression)>,
     parents: HashSet<EntityUid>,
 ) -> Result<Entity, BuildError> {
     let attributes = attributes.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
-    Entity::new(id, attributes, parents).map_err(BuildError::of)
+    Entity::new(id, attributes, parents).map_err(BuildError::from_error)
 }
 
 pub(crate) fn principal_entity(principal: &Principal) -> Result<Entity, BuildError> {
@@ -189,14 +189,14 @@ pub(crate) fn principal_entity(principal: &Principal) -> Result<Entity, BuildErr
         .map(|group| uid("Group", group.as_str()))
         .collect::<Result<HashSet<_>, _>>()?;
     let mut attributes = vec![
-        ("groups", texts(principal.groups.iter().map(|g| g.as_str()))),
-        ("name", text(principal.id.name())),
+        ("groups", string_set(principal.groups.iter().map(|g| g.as_str()))),
+        ("name", cedar_string(principal.id.name())),
     ];
     if principal.id.kind() == PrincipalKind::Agent {
         attributes
-            .push(("onBehalfOf", texts(principal.on_behalf_of.iter().map(|p| p.to_string()))));
+            .push(("onBehalfOf", string_set(principal.on_behalf_of.iter().map(|p| p.to_string()))));
     }
-    entity(principal_uid(principal)?, attributes, parents)
+    build_entity(principal_uid(principal)?, attributes, parents)
 }
 
 /// The entities of a request other than tables and columns.
@@ -210,7 +210,7 @@ pub(crate) struct ExtraEntities<'a> {
 
 /// Builds all entities that a request can refer to: the delegation chain, the database, and the
 /// given tables and columns.
-pub(crate) fn entities(
+pub(crate) fn build_entities(
     s: &PolicySubject<'_>,
     tables: &BTreeSet<(&str, &str)>,
     columns: &[ColumnResource],
@@ -226,63 +226,67 @@ pub(crate) fn entities(
     }
     let environment = uid("Environment", database.environment.as_str())?;
     let attributes: HashMap<String, RestrictedExpression> = [
-        ("name".to_owned(), text(database.name.as_str())),
-        ("environment".to_owned(), text(database.environment.as_str())),
-        ("owner".to_owned(), text(&database.owner)),
-        ("tag".to_owned(), text("")),
+        ("name".to_owned(), cedar_string(database.name.as_str())),
+        ("environment".to_owned(), cedar_string(database.environment.as_str())),
+        ("owner".to_owned(), cedar_string(&database.owner)),
+        ("tag".to_owned(), cedar_string("")),
         ("masked".to_owned(), RestrictedExpression::new_bool(false)),
     ]
     .into();
     let tags: Vec<(String, RestrictedExpression)> =
-        database.tags.iter().map(|(k, v)| (k.clone(), text(v))).collect();
+        database.tags.iter().map(|(k, v)| (k.clone(), cedar_string(v))).collect();
     all.push(
         Entity::new_with_tags(database_uid(s)?, attributes, [environment], tags)
-            .map_err(BuildError::of)?,
+            .map_err(BuildError::from_error)?,
     );
     let of_functions = others.functions.iter().map(|f| f.schema.as_str());
     let schemas = tables.iter().map(|(schema, _)| *schema).chain(of_functions);
     for schema in schemas.chain(others.schemas.iter().copied()).collect::<BTreeSet<_>>() {
         let id = schema_uid(s, schema)?;
-        all.push(entity(id, vec![("name", text(schema))], [database_uid(s)?].into())?);
+        all.push(build_entity(
+            id,
+            vec![("name", cedar_string(schema))],
+            [database_uid(s)?].into(),
+        )?);
     }
     for (schema, name) in tables {
         let parent = schema_uid(s, schema)?;
         let through_view = others.through_views.contains(&(schema, name));
         let attributes = vec![
-            ("name", text(name)),
-            ("schema", text(schema)),
+            ("name", cedar_string(name)),
+            ("schema", cedar_string(schema)),
             ("through_view", RestrictedExpression::new_bool(through_view)),
-            ("tag", text("")),
+            ("tag", cedar_string("")),
             ("masked", RestrictedExpression::new_bool(false)),
         ];
-        all.push(entity(table_uid(s, schema, name)?, attributes, [parent].into())?);
+        all.push(build_entity(table_uid(s, schema, name)?, attributes, [parent].into())?);
     }
     for function in others.functions {
         let attributes = vec![
-            ("name", text(&function.name)),
-            ("schema", text(&function.schema)),
+            ("name", cedar_string(&function.name)),
+            ("schema", cedar_string(&function.schema)),
             ("trusted", RestrictedExpression::new_bool(function.trusted)),
         ];
         let parent = schema_uid(s, &function.schema)?;
-        all.push(entity(function_uid(s, function)?, attributes, [parent].into())?);
+        all.push(build_entity(function_uid(s, function)?, attributes, [parent].into())?);
     }
     for resource in columns {
         all.push(column_entity(s, resource)?);
     }
-    Entities::from_entities(all, None).map_err(BuildError::of)
+    Entities::from_entities(all, None).map_err(BuildError::from_error)
 }
 
 fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Entity, BuildError> {
     let ColumnResource { column, tag, masked, through_view } = resource;
     let attributes = vec![
-        ("name", text(&column.column)),
-        ("table", text(&column.relation)),
-        ("schema", text(&column.schema)),
-        ("tag", text(tag)),
+        ("name", cedar_string(&column.column)),
+        ("table", cedar_string(&column.relation)),
+        ("schema", cedar_string(&column.schema)),
+        ("tag", cedar_string(tag)),
         ("masked", RestrictedExpression::new_bool(*masked)),
         ("through_view", RestrictedExpression::new_bool(*through_view)),
     ];
-    entity(
+    build_entity(
         column_uid(s, column)?,
         attributes,
         [table_uid(s, &column.schema, &column.relation)?].into(),
@@ -290,7 +294,7 @@ fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Ent
 }
 
 /// Builds the Cedar context of a request. `facts` is empty if there is no statement.
-pub(crate) fn context(
+pub(crate) fn build_context(
     s: &PolicySubject<'_>,
     c: &RequestContext,
     facts: &StatementFacts,
@@ -312,61 +316,63 @@ pub(crate) fn context(
     let login = c.authentication.as_deref().unwrap_or(&unknown);
     let mut pairs = vec![
         ("now", RestrictedExpression::new_long(c.now.seconds())),
-        ("hour", RestrictedExpression::new_long(hour(c.now))),
-        ("weekday", RestrictedExpression::new_long(weekday(c.now))),
-        ("rows_last_hour", count(c.usage.rows)),
-        ("bytes_last_hour", count(c.usage.bytes)),
-        ("environment", text(s.database.environment.as_str())),
+        ("hour", RestrictedExpression::new_long(utc_hour(c.now))),
+        ("weekday", RestrictedExpression::new_long(utc_weekday(c.now))),
+        ("rows_last_hour", saturating_long(c.usage.rows)),
+        ("bytes_last_hour", saturating_long(c.usage.bytes)),
+        ("environment", cedar_string(s.database.environment.as_str())),
         ("protected", RestrictedExpression::new_bool(s.is_protected)),
-        ("database", text(s.database.name.as_str())),
-        ("application", text(&c.application_name)),
-        ("delegation", delegation(s.actor, delegated)?),
-        ("channel", text(delegated.map(|it| it.channel).unwrap_or_default().as_str())),
-        ("has_read", texts(delegated.iter().flat_map(|it| &it.has_read).map(Tag::as_str))),
+        ("database", cedar_string(s.database.name.as_str())),
+        ("application", cedar_string(&c.application_name)),
+        ("delegation", delegation_context(s.actor, delegated)?),
+        ("channel", cedar_string(delegated.map(|it| it.channel).unwrap_or_default().as_str())),
+        ("has_read", string_set(delegated.iter().flat_map(|it| &it.has_read).map(Tag::as_str))),
         ("auth_time", RestrictedExpression::new_long(login.auth_time)),
-        ("acr", text(&login.acr)),
-        ("amr", texts(&login.amr)),
-        ("kinds", texts(facts.kinds.iter().map(|k| k.as_str()))),
+        ("acr", cedar_string(&login.acr)),
+        ("amr", string_set(&login.amr)),
+        ("kinds", string_set(facts.kinds.iter().map(|k| k.as_str()))),
         ("statements", RestrictedExpression::new_long(i64::from(facts.statements))),
         ("writes", RestrictedExpression::new_bool(facts.has_side_effects())),
         ("permanent_ddl", RestrictedExpression::new_bool(facts.has_permanent_ddl())),
         ("bounded", RestrictedExpression::new_bool(facts.is_bounded())),
         ("has_predicate", RestrictedExpression::new_bool(facts.has_predicate())),
         ("countable", RestrictedExpression::new_bool(facts.is_countable())),
-        ("opaque", texts(facts.opaque.iter().map(|o| o.as_str()))),
-        ("opaqueDetails", texts(facts.opaque.iter().map(|o| o.detail()))),
-        ("functions", texts(&facts.functions)),
-        ("defines", texts(&facts.defines)),
-        ("objects", texts(&facts.defined.kinds)),
-        ("schemas", texts(uses().map(|r| r.schema.as_str()).collect::<BTreeSet<_>>())),
-        ("written", texts(facts.writes.iter().map(|r| r.name.as_str()))),
-        ("columns", texts(uses().flat_map(columns))),
-        ("tags", texts(tags)),
+        ("opaque", string_set(facts.opaque.iter().map(|o| o.as_str()))),
+        ("opaqueDetails", string_set(facts.opaque.iter().map(|o| o.detail()))),
+        ("functions", string_set(&facts.functions)),
+        ("defines", string_set(&facts.defines)),
+        ("objects", string_set(&facts.defined.kinds)),
+        ("schemas", string_set(uses().map(|r| r.schema.as_str()).collect::<BTreeSet<_>>())),
+        ("written", string_set(facts.writes.iter().map(|r| r.name.as_str()))),
+        ("columns", string_set(uses().flat_map(columns))),
+        ("tags", string_set(tags)),
     ];
     if let Some(address) = c.client_address {
         pairs.push(("client", RestrictedExpression::new_ip(address.to_string())));
     }
     if let Some(rows) = c.rows_expected {
-        pairs.push(("rows_expected", count(rows)));
+        pairs.push(("rows_expected", saturating_long(rows)));
     }
     if let Some(rows) = c.rows_undone {
-        pairs.push(("rows_undone", count(rows)));
+        pairs.push(("rows_undone", saturating_long(rows)));
     }
-    Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v))).map_err(BuildError::of)
+    Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)))
+        .map_err(BuildError::from_error)
 }
 
 /// Builds the Cedar context of a request for temporary access.
 pub(crate) fn access_context(now: Timestamp, amr: &[String]) -> Result<Context, BuildError> {
     let pairs = [
-        ("hour", RestrictedExpression::new_long(hour(now))),
-        ("weekday", RestrictedExpression::new_long(weekday(now))),
-        ("amr", texts(amr)),
+        ("hour", RestrictedExpression::new_long(utc_hour(now))),
+        ("weekday", RestrictedExpression::new_long(utc_weekday(now))),
+        ("amr", string_set(amr)),
     ];
-    Context::from_pairs(pairs.map(|(name, value)| (name.to_owned(), value))).map_err(BuildError::of)
+    Context::from_pairs(pairs.map(|(name, value)| (name.to_owned(), value)))
+        .map_err(BuildError::from_error)
 }
 
 /// Builds `context.delegation`.
-fn delegation(
+fn delegation_context(
     actor: &Actor,
     delegated: Option<&DelegatedContext>,
 ) -> Result<RestrictedExpression, BuildError> {
@@ -374,17 +380,17 @@ fn delegation(
     let terms = delegated.map(|it| &it.delegation);
     let fields = [
         ("isAgent", RestrictedExpression::new_bool(is_agent)),
-        ("chain", texts(actor.chain_ids().map(ToString::to_string))),
-        ("depth", count(actor.chain.len() as u64)),
-        ("id", text(terms.map_or("", |it| it.id.as_str()))),
-        ("purpose", text(terms.map_or("", |it| &it.purpose))),
+        ("chain", string_set(actor.chain_ids().map(ToString::to_string))),
+        ("depth", saturating_long(actor.chain.len() as u64)),
+        ("id", cedar_string(terms.map_or("", |it| it.id.as_str()))),
+        ("purpose", cedar_string(terms.map_or("", |it| &it.purpose))),
     ];
     RestrictedExpression::new_record(fields.map(|(name, value)| (name.to_owned(), value)))
-        .map_err(BuildError::of)
+        .map_err(BuildError::from_error)
 }
 
 /// Converts a count to a Cedar `Long`, saturating at its maximum.
-fn count(value: u64) -> RestrictedExpression {
+fn saturating_long(value: u64) -> RestrictedExpression {
     RestrictedExpression::new_long(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
@@ -392,12 +398,12 @@ const HOUR_SECONDS: i64 = 3_600;
 const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
 
 /// 0 to 23, UTC.
-fn hour(now: Timestamp) -> i64 {
+fn utc_hour(now: Timestamp) -> i64 {
     now.seconds().rem_euclid(DAY_SECONDS) / HOUR_SECONDS
 }
 
 /// 1 is Monday; UTC.
-fn weekday(now: Timestamp) -> i64 {
+fn utc_weekday(now: Timestamp) -> i64 {
     // 1970-01-01 was a Thursday.
     (now.seconds().div_euclid(DAY_SECONDS) + 3).rem_euclid(7) + 1
 }

@@ -31,30 +31,30 @@ pub(crate) struct PolicyEvaluator<'p> {
 }
 
 impl<'p> PolicyEvaluator<'p> {
-    pub(crate) fn ask(
+    pub(crate) fn authorize(
         &self,
         principal: &EntityUid,
         action: &str,
         resource: &EntityUid,
     ) -> AuthorizationResult<'p> {
-        self.ask_in(self.set, principal, action, resource)
+        self.authorize_with(self.set, principal, action, resource)
     }
 
-    /// Like [`Self::ask`], with other rules.
-    pub(crate) fn ask_in(
+    /// Like [`Self::authorize`], with other rules.
+    pub(crate) fn authorize_with(
         &self,
         set: &PolicySet,
         principal: &EntityUid,
         action: &str,
         resource: &EntityUid,
     ) -> AuthorizationResult<'p> {
-        match self.try_ask(set, principal, action, resource) {
+        match self.try_authorize(set, principal, action, resource) {
             Ok(answer) => answer,
             Err(error) => AuthorizationResult::Broken(None, error.0),
         }
     }
 
-    fn try_ask(
+    fn try_authorize(
         &self,
         set: &PolicySet,
         principal: &EntityUid,
@@ -67,7 +67,7 @@ impl<'p> PolicyEvaluator<'p> {
                 .map_err(|e| BuildError(e.to_string()))?;
         let policies = self.policies;
         let authorize = || self.authorizer.is_authorized(&request, set, &self.entities);
-        let response = depth::on_stack(policies.depth, authorize);
+        let response = depth::with_stack_for_depth(policies.depth, authorize);
         // C5: Cedar skips a rule that fails to evaluate, a `forbid` too. Any error is a deny here.
         if let Some(error) = response.diagnostics().errors().next() {
             let cedar_policy::AuthorizationError::PolicyEvaluationError(inner) = error;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use writ_model::{Denial, OpaqueReason, RuleId, StatementFacts};
 
 use crate::compile::CompiledRule;
-use crate::decide::administers;
+use crate::decide::is_administrative;
 use crate::entities::BuildError;
 
 /// The denying rules and the message for the client.
 pub(crate) type PolicyDenial = (BTreeSet<RuleId>, Denial);
 
-pub(crate) fn forbidden(rules: &[&CompiledRule]) -> PolicyDenial {
+pub(crate) fn forbid_denial(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
     let first =
         |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
@@ -23,37 +23,37 @@ pub(crate) fn forbidden(rules: &[&CompiledRule]) -> PolicyDenial {
     (ids, denial)
 }
 
-fn built_in(rule: &str, reason: String, next_step: &str) -> PolicyDenial {
+fn builtin_denial(rule: &str, reason: String, next_step: &str) -> PolicyDenial {
     let rules = rule.parse().into_iter().collect();
     (rules, Denial { reason, next_step: next_step.to_owned() })
 }
 
 /// Explains a default denial, in which no rule permits `action`. `resource` is the ID of the
 /// resource, such as `shop/public/orders`.
-pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> PolicyDenial {
+pub(crate) fn default_denial(action: &str, resource: &str, facts: &StatementFacts) -> PolicyDenial {
     match action {
-        "RunOpaque" => opaque(facts),
+        "RunOpaque" => opaque_denial(facts),
         "Administer" => {
             let kinds: Vec<&str> =
-                facts.kinds.iter().filter(|k| administers(**k)).map(|k| k.as_str()).collect();
-            built_in(
+                facts.kinds.iter().filter(|k| is_administrative(**k)).map(|k| k.as_str()).collect();
+            builtin_denial(
                 "closed.administer",
                 format!("no policy permits {} through the gateway", kinds.join(", ")),
                 "ask a policy author to permit Action::\"Administer\" for this case",
             )
         }
-        "Define" if facts.defined.schemas.contains(&None) => built_in(
+        "Define" if facts.defined.schemas.contains(&None) => builtin_denial(
             "closed.define",
             "no policy permits Define here, and the object's schema could not be determined"
                 .to_owned(),
             "schema-qualify the object's name and send the statement by itself, or ask a policy author",
         ),
-        "Connect" => built_in(
+        "Connect" => builtin_denial(
             "closed.connect",
             "no policy permits this principal to connect to the database".to_owned(),
             "ask an administrator to add the principal to a group",
         ),
-        other => built_in(
+        other => builtin_denial(
             &format!("closed.{}", other.to_ascii_lowercase()),
             format!("no policy permits {other} on {resource}"),
             "ask a policy author to permit it",
@@ -61,19 +61,19 @@ pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Po
     }
 }
 
-fn opaque(facts: &StatementFacts) -> PolicyDenial {
+fn opaque_denial(facts: &StatementFacts) -> PolicyDenial {
     // The default pack only holds stored code, so any other reason explains a denial better.
     let is_other = |why: &&OpaqueReason| !matches!(why, OpaqueReason::StoredCode(_));
     let Some(why) = facts.opaque.iter().find(is_other).or(facts.opaque.first()) else {
         let reason = "the statement type is not recognized".to_owned();
-        return built_in("closed.opaque", reason, "use a plain SQL statement");
+        return builtin_denial("closed.opaque", reason, "use a plain SQL statement");
     };
-    let (reason, next_step) = opaque_words(why);
-    built_in("closed.opaque", reason, next_step)
+    let (reason, next_step) = explain_opaque_reason(why);
+    builtin_denial("closed.opaque", reason, next_step)
 }
 
 /// Returns the reason and the next step for a statement that cannot be analysed.
-fn opaque_words(why: &OpaqueReason) -> (String, &'static str) {
+fn explain_opaque_reason(why: &OpaqueReason) -> (String, &'static str) {
     let detail = why.detail();
     match why {
         // Use PostgreSQL's own wording, because tools match on it.
@@ -98,7 +98,7 @@ fn opaque_words(why: &OpaqueReason) -> (String, &'static str) {
                 "check the name, or qualify it with its table's name",
             )
         }
-        OpaqueReason::UntrustedFunction(_) => untrusted(detail),
+        OpaqueReason::UntrustedFunction(_) => explain_untrusted_code(detail),
         OpaqueReason::DynamicSql(_) if detail == "DO" => (
             "DO runs dynamic SQL that cannot be analysed".to_owned(),
             "send the inner statement itself, or run the migration with `writ migrate`",
@@ -141,7 +141,7 @@ fn opaque_words(why: &OpaqueReason) -> (String, &'static str) {
     }
 }
 
-fn untrusted(detail: &str) -> (String, &'static str) {
+fn explain_untrusted_code(detail: &str) -> (String, &'static str) {
     match detail.strip_prefix("triggers of ") {
         Some(table) => (
             format!(
@@ -156,8 +156,8 @@ fn untrusted(detail: &str) -> (String, &'static str) {
     }
 }
 
-pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> PolicyDenial {
-    let (mut rules, denial) = built_in(
+pub(crate) fn evaluation_error_denial(rule: Option<RuleId>, error: &str) -> PolicyDenial {
+    let (mut rules, denial) = builtin_denial(
         "closed.error",
         format!("a policy could not be evaluated, so the request is denied: {error}"),
         "ask a policy author to correct the named rule",
@@ -166,6 +166,6 @@ pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> PolicyDenial {
     (rules, denial)
 }
 
-pub(crate) fn broken(error: &BuildError) -> PolicyDenial {
-    errored(None, &error.0)
+pub(crate) fn build_error_denial(error: &BuildError) -> PolicyDenial {
+    evaluation_error_denial(None, &error.0)
 }

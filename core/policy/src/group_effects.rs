@@ -10,54 +10,57 @@ use crate::limits::LIMITS;
 /// How joining the group can change the value of an expression.
 #[derive(Debug, Clone, Copy, Default)]
 struct MembershipEffect {
-    to_true: bool,
-    to_false: bool,
+    may_become_true: bool,
+    may_become_false: bool,
 }
 
 impl MembershipEffect {
-    const UNKNOWN: Self = Self { to_true: true, to_false: true };
+    const UNKNOWN: Self = Self { may_become_true: true, may_become_false: true };
 
     fn union(self, other: Self) -> Self {
-        Self { to_true: self.to_true || other.to_true, to_false: self.to_false || other.to_false }
+        Self {
+            may_become_true: self.may_become_true || other.may_become_true,
+            may_become_false: self.may_become_false || other.may_become_false,
+        }
     }
 
     fn negated(self) -> Self {
-        Self { to_true: self.to_false, to_false: self.to_true }
+        Self { may_become_true: self.may_become_false, may_become_false: self.may_become_true }
     }
 
     /// Returns the effect on a test for membership of the groups in `operand`.
-    fn of_test(operand: &Value, group: &str) -> Self {
+    fn for_membership_test(operand: &Value, group: &str) -> Self {
         if let Some(elements) = operand["Set"].as_array() {
             return elements
                 .iter()
-                .map(|it| Self::of_test(it, group))
+                .map(|it| Self::for_membership_test(it, group))
                 .fold(Self::default(), Self::union);
         }
         let literal = &operand["Value"];
         let name = literal.as_str().or(literal["__entity"]["id"].as_str());
-        let computed = Self::of(operand, group);
+        let computed = Self::for_expression(operand, group);
         Self {
-            to_true: name.is_none_or(|it| it == group),
-            to_false: computed.to_true || computed.to_false,
+            may_become_true: name.is_none_or(|it| it == group),
+            may_become_false: computed.may_become_true || computed.may_become_false,
         }
     }
 
     /// Returns the effect on an expression in Cedar's JSON format.
-    fn of(expression: &Value, group: &str) -> Self {
+    fn for_expression(expression: &Value, group: &str) -> Self {
         let principal = json!({ "Var": "principal" });
         let is_groups = |it: &Value| it["."]["attr"] == "groups" && it["."]["left"] == principal;
-        let of = |it: &Value| Self::of(it, group);
+        let of = |it: &Value| Self::for_expression(it, group);
         // C9: any other operator can turn a change into its opposite.
         let opaque = |effect: Self| effect.union(effect.negated());
         let of_operator = |(operator, it): (&String, &Value)| match operator.as_str() {
             "!" => of(&it["arg"]).negated(),
             "&&" | "||" => of(&it["left"]).union(of(&it["right"])),
-            "in" => Self::of_test(&it["right"], group).union(opaque(of(&it["left"]))),
+            "in" => Self::for_membership_test(&it["right"], group).union(opaque(of(&it["left"]))),
             "is" if !it["in"].is_null() => {
-                Self::of_test(&it["in"], group).union(opaque(of(&it["left"])))
+                Self::for_membership_test(&it["in"], group).union(opaque(of(&it["left"])))
             }
             "contains" | "containsAny" | "containsAll" if is_groups(&it["left"]) => {
-                Self::of_test(&it["right"], group)
+                Self::for_membership_test(&it["right"], group)
             }
             "." if it["attr"] == "groups" => Self::UNKNOWN,
             _ => opaque(of(it)),
@@ -72,12 +75,12 @@ impl MembershipEffect {
     }
 
     /// Returns the effect on whether a rule matches.
-    fn of_rule(rule: &Policy, group: &str) -> Self {
+    fn for_rule(rule: &Policy, group: &str) -> Self {
         let Ok(rule) = rule.to_json() else { return Self::UNKNOWN };
         let scope = &rule["principal"];
         let to_true = [scope, &scope["in"]].iter().any(|it| it["entity"]["id"] == group);
         let of_condition = |it: &Value| {
-            let effect = Self::of(&it["body"], group);
+            let effect = Self::for_expression(&it["body"], group);
             if it["kind"] == "when" { effect } else { effect.negated() }
         };
         rule["conditions"]
@@ -85,7 +88,7 @@ impl MembershipEffect {
             .into_iter()
             .flatten()
             .map(of_condition)
-            .fold(Self { to_true, to_false: false }, Self::union)
+            .fold(Self { may_become_true: to_true, may_become_false: false }, Self::union)
     }
 }
 
@@ -94,8 +97,8 @@ impl Policies {
     #[must_use]
     pub fn may_restrict(&self, group: &GroupName) -> bool {
         let restricts = |rule: &Policy| {
-            let MembershipEffect { to_true, to_false } =
-                MembershipEffect::of_rule(rule, group.as_str());
+            let MembershipEffect { may_become_true: to_true, may_become_false: to_false } =
+                MembershipEffect::for_rule(rule, group.as_str());
             // The groups that this rule excludes get more from `pack.people`.
             let to_false = to_false && rule.annotation("id") != Some("pack.analysts");
             match rule.effect() {
@@ -111,7 +114,7 @@ impl Policies {
                 }
             }
         };
-        crate::depth::on_stack(self.depth, || {
+        crate::depth::with_stack_for_depth(self.depth, || {
             self.set.policies().chain(self.access.policies()).any(restricts)
         })
     }
@@ -122,7 +125,7 @@ mod tests {
     use super::*;
     use crate::{PolicyFile, with_default_pack};
 
-    fn restricts(rule: &str) -> bool {
+    fn rule_may_restrict(rule: &str) -> bool {
         let text = format!(
             "@id(\"own\") {};",
             rule.replace("REST", r#"action == Action::"Read", resource"#)
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_only_grants_is_told_from_one_that_may_restrict() {
+    fn may_restrict_is_false_only_for_groups_that_can_only_grant_access() {
         for (expected, rule) in [
             (false, r#"permit (principal in Group::"g", REST)"#),
             (false, r#"forbid (principal in Group::"other", REST)"#),
@@ -153,7 +156,7 @@ mod tests {
                 r#"forbid (principal, REST) when { principal.groups.contains(context.database) }"#,
             ),
         ] {
-            assert_eq!(restricts(rule), expected, "{rule}");
+            assert_eq!(rule_may_restrict(rule), expected, "{rule}");
         }
     }
 }

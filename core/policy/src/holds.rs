@@ -36,11 +36,11 @@ pub(crate) struct RuleHold {
 impl RuleHold {
     /// Parses a rule's terms. They are validated here so that a hold without approvers never reaches
     /// an edge.
-    pub(crate) fn of(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
+    pub(crate) fn from_policy(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
         let has = |key: &&str| policy.annotation(key).is_some();
         let is_permit = policy.effect() == Effect::Permit;
-        let of_access = is_permit && access::is_about_access(policy);
-        if !of_access && (is_permit || access::only_action(policy) != Some("WithoutApproval")) {
+        let of_access = is_permit && access::is_temporary_access_rule(policy);
+        if !of_access && (is_permit || access::single_action(policy) != Some("WithoutApproval")) {
             return KEYS.into_iter().find(has).map_or(Ok(None), |key| {
                 Err(format!(
                     "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
@@ -59,8 +59,11 @@ impl RuleHold {
             Some("off") => Some(false),
             Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
         };
-        let hold = Self { terms: terms(id, policy)?, dry_run };
-        if of_access && hold.names_owner() && access::only_action(policy) != Some(access::DEPLOY) {
+        let hold = Self { terms: parse_hold_terms(id, policy)?, dry_run };
+        if of_access
+            && hold.has_owner_approver()
+            && access::single_action(policy) != Some(access::DEPLOY)
+        {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
         Ok(Some(hold))
@@ -70,7 +73,7 @@ impl RuleHold {
         self.terms.steps().first().is_some_and(|step| step.approvers.iter().any(is_owner))
     }
 
-    fn names_owner(&self) -> bool {
+    fn has_owner_approver(&self) -> bool {
         self.terms.steps().iter().any(|step| step.approvers.iter().any(is_owner))
     }
 }
@@ -79,9 +82,13 @@ fn is_owner(group: &GroupName) -> bool {
     group.as_str() == OWNER
 }
 
-fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
-    let (approvers, later) = (groups(policy, "approvers")?, groups(policy, "then_approvers")?);
-    let (step_up, confirm) = (flag(policy, "step_up")?, flag(policy, "confirm")?);
+fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
+    let (approvers, later) = (
+        parse_groups_annotation(policy, "approvers")?,
+        parse_groups_annotation(policy, "then_approvers")?,
+    );
+    let (step_up, confirm) =
+        (parse_flag_annotation(policy, "step_up")?, parse_flag_annotation(policy, "confirm")?);
     let has = |key: &&str| policy.annotation(key).is_some();
     let wants_votes = ["approvers", "then_approvers", "quorum"].iter().any(has);
     if approvers.is_empty() && (wants_votes || !confirm) {
@@ -106,10 +113,10 @@ fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         false => (vec![ApprovalStep { approvers, quorum }], later, 1),
     };
     Ok(HoldTerms {
-        expires: duration(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
+        expires: parse_duration_annotation(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
         confirm_each_run: !wants_votes,
         dry_run: false,
-        row_margin: policy.annotation("row_margin").map(row_margin).transpose()?,
+        row_margin: policy.annotation("row_margin").map(parse_row_margin).transpose()?,
         approvers,
         quorum,
         reason,
@@ -120,7 +127,7 @@ fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
 }
 
 /// Parses `@row_margin`: a percentage, a number of rows, or both. The larger one applies.
-fn row_margin(text: &str) -> Result<RowMargin, String> {
+fn parse_row_margin(text: &str) -> Result<RowMargin, String> {
     let mut margin = RowMargin { percent: 0, rows_min: 0 };
     for part in text.split(',').map(str::trim) {
         let field = if part.ends_with('%') { &mut margin.percent } else { &mut margin.rows_min };
@@ -131,14 +138,14 @@ fn row_margin(text: &str) -> Result<RowMargin, String> {
     Ok(margin)
 }
 
-fn groups(policy: &Policy, key: &str) -> Result<Vec<GroupName>, String> {
+fn parse_groups_annotation(policy: &Policy, key: &str) -> Result<Vec<GroupName>, String> {
     let names = policy.annotation(key).unwrap_or_default().split(',').map(str::trim);
     let names = names.filter(|name| !name.is_empty());
     names.map(|name| name.parse().map_err(|e| format!("@{key}: {e}"))).collect()
 }
 
 /// Returns true if the rule has an annotation that takes no value.
-fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
+fn parse_flag_annotation(policy: &Policy, key: &str) -> Result<bool, String> {
     match policy.annotation(key) {
         None => Ok(false),
         Some("") => Ok(true),
@@ -147,7 +154,10 @@ fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
 }
 
 /// Parses an annotation whose value is a duration.
-pub(crate) fn duration(policy: &Policy, key: &str) -> Result<Option<DurationMs>, String> {
+pub(crate) fn parse_duration_annotation(
+    policy: &Policy,
+    key: &str,
+) -> Result<Option<DurationMs>, String> {
     let parse = |text: &str| text.parse().ok().filter(|it| *it >= DurationMs::from_seconds(1));
     let Some(text) = policy.annotation(key) else { return Ok(None) };
     parse(text).map(Some).ok_or_else(|| {
@@ -159,7 +169,7 @@ pub(crate) fn duration(policy: &Policy, key: &str) -> Result<Option<DurationMs>,
 
 /// Combines the terms of all rules that hold a statement. The owner is asked first. Returns `None` if
 /// no rule holds it.
-pub(crate) fn combine(
+pub(crate) fn combine_holds(
     mut holds: Vec<RuleHold>,
     owner: &str,
     facts: &StatementFacts,
@@ -193,9 +203,10 @@ pub(crate) fn combine(
 }
 
 /// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.
-pub(crate) fn exemptions(policy: &Policy) -> Result<Vec<RuleId>, String> {
+pub(crate) fn parse_exemptions(policy: &Policy) -> Result<Vec<RuleId>, String> {
     let Some(list) = policy.annotation("exempt_from") else { return Ok(Vec::new()) };
-    if policy.effect() == Effect::Forbid || access::only_action(policy) != Some("WithoutApproval") {
+    if policy.effect() == Effect::Forbid || access::single_action(policy) != Some("WithoutApproval")
+    {
         return Err("@exempt_from is only valid on `permit (…, action == Action::\"WithoutApproval\", …)`; \
                     use that form, or remove the annotation"
             .to_owned());

@@ -29,14 +29,14 @@ pub struct RuleLimits {
 /// A budget that applies to each principal that the rule permits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RuleBudget {
-    span: BudgetWindow,
+    window: BudgetWindow,
     rows_max: Option<u64>,
     bytes_max: Option<u64>,
 }
 
 impl RuleLimits {
     /// Reads a rule's annotations.
-    pub(crate) fn of(policy: &Policy) -> Result<Self, String> {
+    pub(crate) fn from_policy(policy: &Policy) -> Result<Self, String> {
         let Some(first) = LIMITS.iter().find(|key| policy.annotation(key).is_some()) else {
             return Ok(Self::default());
         };
@@ -46,17 +46,20 @@ impl RuleLimits {
                  `permit (principal, action == Action::\"WithoutApproval\", resource)`"
             ));
         }
-        if !covers_any(policy, |action| action != UNMASKED) {
+        if !applies_to_any_action(policy, |action| action != UNMASKED) {
             return Err(format!(
                 "@{first} has no effect on Action::\"{UNMASKED}\"; write it on a rule about Connect, \
                  Read, Write, Export or WithoutApproval"
             ));
         }
-        let count = |key: &str| policy.annotation(key).map(|text| number(key, text)).transpose();
-        let size = |key: &str| policy.annotation(key).map(|text| bytes(key, text)).transpose();
+        let count = |key: &str| {
+            policy.annotation(key).map(|text| parse_positive_number(key, text)).transpose()
+        };
+        let size =
+            |key: &str| policy.annotation(key).map(|text| parse_byte_size(key, text)).transpose();
         let read_only = match policy.annotation("access_mode") {
             None => false,
-            Some("read_only") if covers(policy, "Connect") => true,
+            Some("read_only") if applies_to_action(policy, "Connect") => true,
             Some("read_only") => {
                 return Err(
                     "@access_mode applies to a whole session; write it on a rule that permits \
@@ -78,12 +81,12 @@ impl RuleLimits {
             },
             budgets: [
                 RuleBudget {
-                    span: BudgetWindow::Hour,
+                    window: BudgetWindow::Hour,
                     rows_max: count("rows_per_hour")?,
                     bytes_max: size("bytes_per_hour")?,
                 },
                 RuleBudget {
-                    span: BudgetWindow::Day,
+                    window: BudgetWindow::Day,
                     rows_max: count("rows_per_day")?,
                     bytes_max: size("bytes_per_day")?,
                 },
@@ -103,7 +106,7 @@ impl RuleLimits {
     /// Adds the limits of `rule`, which permitted `who`, to `limits`.
     pub(crate) fn add_to(&self, limits: &mut Limits, who: &PrincipalId, rule: &RuleId) {
         limits.tighten(&self.limits);
-        for RuleBudget { span, rows_max, bytes_max } in self.budgets.iter().copied() {
+        for RuleBudget { window: span, rows_max, bytes_max } in self.budgets.iter().copied() {
             let (principal, rule) = (who.clone(), rule.clone());
             limits.add_budget(Budget { principal, rule, span, rows_max, bytes_max });
         }
@@ -114,7 +117,7 @@ impl RuleLimits {
 }
 
 /// Returns a warning if a rule has a row budget and no byte budget.
-pub(crate) fn missing_byte_budget(policy: &Policy) -> Option<String> {
+pub(crate) fn byte_budget_warning(policy: &Policy) -> Option<String> {
     let has =
         |unit: &str, window: &str| policy.annotation(format!("{unit}_per_{window}")).is_some();
     let window = ["hour", "day"].into_iter().find(|window| has("rows", window))?;
@@ -124,11 +127,11 @@ pub(crate) fn missing_byte_budget(policy: &Policy) -> Option<String> {
 }
 
 /// Returns true if a rule applies to `action`, by name or because it applies to all actions.
-pub(crate) fn covers(policy: &Policy, action: &str) -> bool {
-    covers_any(policy, |name| name == action)
+pub(crate) fn applies_to_action(policy: &Policy, action: &str) -> bool {
+    applies_to_any_action(policy, |name| name == action)
 }
 
-pub(crate) fn covers_any(policy: &Policy, wanted: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn applies_to_any_action(policy: &Policy, wanted: impl Fn(&str) -> bool) -> bool {
     let is_wanted = |action: &EntityUid| wanted(action.id().unescaped());
     match policy.action_constraint() {
         ActionConstraint::Any => true,
@@ -137,14 +140,14 @@ pub(crate) fn covers_any(policy: &Policy, wanted: impl Fn(&str) -> bool) -> bool
     }
 }
 
-fn number(key: &str, text: &str) -> Result<u64, String> {
+fn parse_positive_number(key: &str, text: &str) -> Result<u64, String> {
     text.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
         format!("@{key}(\"{text}\") is not a number; write 1 or more, such as \"1000\"")
     })
 }
 
 /// Parses a size in bytes. The units are powers of 1024, as in PostgreSQL.
-fn bytes(key: &str, text: &str) -> Result<u64, String> {
+fn parse_byte_size(key: &str, text: &str) -> Result<u64, String> {
     let (digits, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
         Some(at) => text.split_at(at),
         None => (text, ""),

@@ -7,13 +7,13 @@ use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 
 use crate::compile::{COMPUTE_ON_MASK, MATCH, Policies, UNMASKED};
-use crate::decide::{no_statement, principals};
+use crate::decide::{empty_facts, principal_chain_uids};
 use crate::entities::{
-    ColumnResource, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid,
-    context, entities,
+    ColumnResource, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, build_context,
+    build_entities, column_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{PolicyDenial, broken, errored};
+use crate::explain::{PolicyDenial, build_error_denial, evaluation_error_denial};
 
 impl Policies {
     /// Returns the actor's masks. A column is masked unless every principal in the chain may see it
@@ -24,10 +24,10 @@ impl Policies {
         c: &RequestContext,
         sensitive: &[ColumnSensitivity],
     ) -> Result<ColumnMasks, Denial> {
-        self.try_masks(s, c, sensitive).map_err(|(_, denial)| denial)
+        self.evaluate_masks(s, c, sensitive).map_err(|(_, denial)| denial)
     }
 
-    pub(crate) fn try_masks(
+    pub(crate) fn evaluate_masks(
         &self,
         s: &PolicySubject<'_>,
         c: &RequestContext,
@@ -37,21 +37,22 @@ impl Policies {
         if c.deployment().is_some() {
             return Ok(masks);
         }
-        let principals = principals(s).map_err(|e| broken(&e))?;
+        let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
         let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
-        for found in rounds(sensitive) {
-            let asked = self.columns_to_ask(&found);
+        for found in unique_column_batches(sensitive) {
+            let asked = self.columns_to_evaluate(&found);
             let tables = asked
                 .iter()
                 .map(|f| (f.column.schema.as_str(), f.column.relation.as_str()))
                 .collect();
-            let entities =
-                entities(s, &tables, &asked, &ExtraEntities::default()).map_err(|e| broken(&e))?;
+            let entities = build_entities(s, &tables, &asked, &ExtraEntities::default())
+                .map_err(|e| build_error_denial(&e))?;
             let asker = PolicyEvaluator {
                 policies: self,
                 set: &self.set,
                 entities,
-                context: context(s, c, &no_statement(), &[]).map_err(|e| broken(&e))?,
+                context: build_context(s, c, &empty_facts(), &[])
+                    .map_err(|e| build_error_denial(&e))?,
                 authorizer: Authorizer::new(),
             };
             for ColumnSensitivity { column, tag } in found {
@@ -59,14 +60,14 @@ impl Policies {
                 let hidden = match known {
                     Some(hidden) => hidden.clone(),
                     None => {
-                        let column = column_uid(s, column).map_err(|e| broken(&e))?;
-                        let hidden = hidden(&asker, &principals, &column)?;
+                        let column = column_uid(s, column).map_err(|e| build_error_denial(&e))?;
+                        let hidden = decide_column_mask(&asker, &principals, &column)?;
                         by_tag.insert(tag, hidden.clone());
                         hidden
                     }
                 };
                 if let Some(hidden) = hidden {
-                    add(&mut masks, column, tag, hidden);
+                    add_mask(&mut masks, column, tag, hidden);
                 }
             }
         }
@@ -75,7 +76,7 @@ impl Policies {
 
     /// Returns the columns to evaluate: all of them, or the first of each tag if no rule can
     /// distinguish them.
-    fn columns_to_ask(&self, sensitive: &[&ColumnSensitivity]) -> Vec<ColumnResource> {
+    fn columns_to_evaluate(&self, sensitive: &[&ColumnSensitivity]) -> Vec<ColumnResource> {
         if !self.masks_by_tag {
             return sensitive.iter().copied().map(Into::into).collect();
         }
@@ -89,7 +90,7 @@ impl Policies {
 
 /// Splits the entries into rounds that contain each column at most once, in order. A column with
 /// several tags would otherwise be several Cedar entities with the same ID.
-fn rounds(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
+fn unique_column_batches(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
     let mut rounds: Vec<Vec<&ColumnSensitivity>> = Vec::new();
     let mut seen: BTreeMap<&ColumnRef, usize> = BTreeMap::new();
     for found in sensitive {
@@ -104,12 +105,12 @@ fn rounds(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
 
 /// Adds a mask. For a column with several tags, the masks are combined, and matching is allowed
 /// only if every tag allows it.
-fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
+fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
     let before = masks
         .relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column))
         .map(|mask| (mask.kind.clone(), masks.may_match(column), masks.may_compute(column)));
-    let MaskDecision { kind, matches, computes } = hidden;
+    let MaskDecision { kind, may_match: matches, may_compute: computes } = hidden;
     let (kind, matches, computes) = match before {
         Some((other, matched, computed)) => {
             (other.combine(kind), matched && matches, computed && computes)
@@ -127,43 +128,45 @@ fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecis
 struct MaskDecision {
     kind: MaskKind,
     /// True if the real values may still be compared for equality.
-    matches: bool,
+    may_match: bool,
     /// True if a statement may compute on a constant mask.
-    computes: bool,
+    may_compute: bool,
 }
 
 /// Returns the masking decision, or `None` if every principal in the chain may see the column
 /// unmasked.
-fn hidden(
+fn decide_column_mask(
     asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
 ) -> Result<Option<MaskDecision>, PolicyDenial> {
-    let Some(kind) = mask_kind(asker, principals, column)? else { return Ok(None) };
+    let Some(kind) = combined_mask_kind(asker, principals, column)? else { return Ok(None) };
     let all_may = |action| {
         for (_, principal) in principals {
-            match asker.ask(principal, action, column) {
+            match asker.authorize(principal, action, column) {
                 AuthorizationResult::Yes(_) => {}
                 AuthorizationResult::No(_) => return Ok(false),
-                AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+                AuthorizationResult::Broken(rule, error) => {
+                    return Err(evaluation_error_denial(rule, &error));
+                }
             }
         }
         Ok(true)
     };
     let matches = asker.policies.permits_match && all_may(MATCH)?;
     let computes = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK)?;
-    Ok(Some(MaskDecision { kind, matches, computes }))
+    Ok(Some(MaskDecision { kind, may_match: matches, may_compute: computes }))
 }
 
 /// Returns the combination of the masks of all denials, or `None` if no principal is denied.
-fn mask_kind(
+fn combined_mask_kind(
     asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
 ) -> Result<Option<MaskKind>, PolicyDenial> {
     let mut strongest: Option<MaskKind> = None;
     for (_, principal) in principals {
-        match asker.ask(principal, UNMASKED, column) {
+        match asker.authorize(principal, UNMASKED, column) {
             AuthorizationResult::Yes(_) => {}
             AuthorizationResult::No(rules) => {
                 let kinds = rules.iter().map(|r| r.mask.clone());
@@ -173,7 +176,9 @@ fn mask_kind(
                     None => kind,
                 });
             }
-            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+            AuthorizationResult::Broken(rule, error) => {
+                return Err(evaluation_error_denial(rule, &error));
+            }
         }
     }
     Ok(strongest)

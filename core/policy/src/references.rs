@@ -6,7 +6,7 @@
 use writ_model::config::PolicyFile;
 
 use crate::tokens::CedarToken::{self, Sign, Text, Word};
-use crate::tokens::{position, tokens, unescaped};
+use crate::tokens::{line_and_column, tokenize, unescape};
 
 /// The kind of object that a name refers to.
 #[allow(missing_docs)] // most are Cedar's entity types
@@ -38,25 +38,26 @@ pub struct PolicyReference {
     /// The name, such as `shop/public/orders`.
     pub name: String,
     /// Its position, as `FILE:LINE:COLUMN`.
-    pub place: String,
+    pub location: String,
 }
 
 /// Returns the names in a file, in order. Names that a rule computes or tests indirectly are not found.
 #[must_use]
-pub fn references(file: &PolicyFile) -> Vec<PolicyReference> {
-    let (offsets, all): (Vec<usize>, Vec<CedarToken<'_>>) = tokens(&file.text).into_iter().unzip();
+pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
+    let (offsets, all): (Vec<usize>, Vec<CedarToken<'_>>) =
+        tokenize(&file.text).into_iter().unzip();
     let mut found = Vec::new();
     for (index, offset) in offsets.into_iter().enumerate() {
         let (before, [Text(content), after @ ..]) = all.split_at(index) else { continue };
         let mut add = |kind, name: String| {
-            let (line, column) = position(&file.text, offset);
+            let (line, column) = line_and_column(&file.text, offset);
             found.push(PolicyReference {
                 kind,
                 name,
-                place: format!("{}:{line}:{column}", file.name),
+                location: format!("{}:{line}:{column}", file.name),
             });
         };
-        let name = unescaped(content);
+        let name = unescape(content);
         match before {
             [.., Word(kind @ ("User" | "Service" | "Agent")), Sign("::")] => {
                 add(ReferenceKind::Principal, format!("{}:{name}", kind.to_lowercase()));
@@ -68,7 +69,7 @@ pub fn references(file: &PolicyFile) -> Vec<PolicyReference> {
                     .filter(|it| !["", crate::holds::OWNER].contains(it));
                 groups.for_each(|group| add(ReferenceKind::Group, group.to_owned()));
             }
-            _ => kind_of(before, after)
+            _ => infer_reference_kind(before, after)
                 .filter(|_| !name.is_empty())
                 .into_iter()
                 .for_each(|kind| add(kind, name.clone())),
@@ -78,7 +79,10 @@ pub fn references(file: &PolicyFile) -> Vec<PolicyReference> {
 }
 
 /// Returns the kind of name that a string between these tokens is.
-fn kind_of(before: &[CedarToken<'_>], after: &[CedarToken<'_>]) -> Option<ReferenceKind> {
+fn infer_reference_kind(
+    before: &[CedarToken<'_>],
+    after: &[CedarToken<'_>],
+) -> Option<ReferenceKind> {
     use ReferenceKind as K;
     let of_attribute = |attribute: &str| match attribute {
         "tag" | "tags" | "has_read" => Some(K::Tag),
@@ -136,11 +140,11 @@ fn kind_of(before: &[CedarToken<'_>], after: &[CedarToken<'_>]) -> Option<Refere
 /// Returns the strings in the rules that read one of these context attributes, without annotations and
 /// entity names. Returns `None` if no rule reads one.
 #[must_use]
-pub fn strings_near(files: &[PolicyFile], attributes: &[&str]) -> Option<Vec<String>> {
+pub fn strings_in_rules_using(files: &[PolicyFile], attributes: &[&str]) -> Option<Vec<String>> {
     let mut found: Option<Vec<String>> = None;
     for file in files {
         let all: Vec<CedarToken<'_>> =
-            tokens(&file.text).into_iter().map(|(_, token)| token).collect();
+            tokenize(&file.text).into_iter().map(|(_, token)| token).collect();
         for rule in all.split(|token| *token == Sign(";")) {
             let is_effect =
                 |pair: &[CedarToken<'_>]| matches!(pair, [Word("permit" | "forbid"), Sign("(")]);
@@ -152,7 +156,7 @@ pub fn strings_near(files: &[PolicyFile], attributes: &[&str]) -> Option<Vec<Str
                 found.get_or_insert_default().extend(rule.windows(2).filter_map(
                     |pair| match pair {
                         [previous, Text(content)] if *previous != Sign("::") => {
-                            Some(unescaped(content))
+                            Some(unescape(content))
                         }
                         _ => None,
                     },

@@ -6,7 +6,7 @@ use writ_model::{DurationMs, PrincipalKind};
 
 use crate::compile::Policies;
 use crate::entities::{PolicySubject, RequestContext};
-use crate::limits::covers;
+use crate::limits::applies_to_action;
 
 pub(crate) const ANNOTATIONS: [&str; 3] = ["idle_timeout", "max_session", "notice"];
 /// The limits of a user for whom no rule sets them.
@@ -18,9 +18,9 @@ const NEVER: DurationMs = DurationMs(u64::MAX);
 const NOTICE_BYTES_MAX: usize = 4_000;
 
 /// Reads a rule's annotations.
-pub(crate) fn of_rule(policy: &Policy) -> Result<SessionTerms, String> {
+pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, String> {
     if let Some(key) = ANNOTATIONS.iter().find(|it| policy.annotation(it).is_some())
-        && (policy.effect() == Effect::Forbid || !covers(policy, "Connect"))
+        && (policy.effect() == Effect::Forbid || !applies_to_action(policy, "Connect"))
     {
         return Err(format!(
             "@{key} applies to a whole session; write it on a rule that permits Action::\"Connect\""
@@ -63,7 +63,7 @@ impl Policies {
         let mut rules: Vec<_> =
             self.rules.values().filter(|it| it.session != SessionTerms::default()).collect();
         if !rules.is_empty() {
-            let matching = self.connect(subject, context).rules;
+            let matching = self.decide_connect(subject, context).rules;
             rules.retain(|it| matching.contains(&it.id));
             rules.sort_by_key(|it| &it.id);
         }

@@ -12,14 +12,14 @@ pub(crate) enum CedarToken<'t> {
 }
 
 /// Returns the tokens of `text`, each with its byte offset.
-pub(crate) fn tokens(text: &str) -> Vec<(usize, CedarToken<'_>)> {
+pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let (mut found, mut rest) = (Vec::new(), text.trim_start());
     while let Some(first) = rest.chars().next() {
         let offset = text.len() - rest.len();
         let length = match first {
             '/' if rest.starts_with("//") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
-            '"' => string_length(rest),
+            '"' => string_literal_length(rest),
             _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
             _ if ["::", "==", "!=", "<=", ">=", "&&", "||"]
                 .iter()
@@ -44,7 +44,7 @@ pub(crate) fn tokens(text: &str) -> Vec<(usize, CedarToken<'_>)> {
 }
 
 /// Returns the length of the string literal at the start of `text`, with its quotes.
-fn string_length(text: &str) -> usize {
+fn string_literal_length(text: &str) -> usize {
     let mut is_escaped = false;
     for (offset, character) in text.char_indices().skip(1) {
         if character == '"' && !is_escaped {
@@ -56,24 +56,24 @@ fn string_length(text: &str) -> usize {
 }
 
 /// Returns true if `text` names one of `words`: as an identifier, or as an attribute in quotes.
-pub(crate) fn mentions(text: &str, words: &[&str]) -> bool {
+pub(crate) fn mentions_any(text: &str, words: &[&str]) -> bool {
     use CedarToken::{Sign, Text, Word};
     let (mut before, mut previous) = (Sign(""), Sign(""));
-    tokens(text).into_iter().any(|(_, token)| {
+    tokenize(text).into_iter().any(|(_, token)| {
         // A bracket after an operand is an index. Anywhere else, it starts a set.
         let is_index = previous == Sign("[") && matches!(before, Word(_) | Sign(")" | "]"));
         let is_attribute = is_index || previous == Word("has");
         (before, previous) = (previous, token);
         match token {
             Word(word) => words.contains(&word),
-            Text(name) => is_attribute && words.contains(&unescaped(name).as_str()),
+            Text(name) => is_attribute && words.contains(&unescape(name).as_str()),
             Sign(_) => false,
         }
     })
 }
 
 /// Returns the value of a string literal's content. Cedar rejects invalid escapes, so their result is arbitrary.
-pub(crate) fn unescaped(content: &str) -> String {
+pub(crate) fn unescape(content: &str) -> String {
     let (mut value, mut rest) = (String::new(), content.chars());
     let of_digits = |digits: String| u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
     while let Some(character) = rest.next() {
@@ -94,7 +94,7 @@ pub(crate) fn unescaped(content: &str) -> String {
 }
 
 /// Returns the line and the column of a byte offset. Both start at 1.
-pub(crate) fn position(text: &str, offset: usize) -> (usize, usize) {
+pub(crate) fn line_and_column(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset).unwrap_or_default();
     let line = before.rsplit('\n').next().unwrap_or_default();
     (before.matches('\n').count() + 1, line.chars().count() + 1)

@@ -11,7 +11,9 @@ use writ_model::{
     Actor, AuthenticationFacts, Decision, DelegatedContext, Delegation, Denial, DurationMs, Limits,
     PrincipalId, SessionChannel, StatementFacts, Timestamp, Usage,
 };
-use writ_policy::session::{PolicyContext, SessionRules, connect, refusal, role_of};
+use writ_policy::session::{
+    PolicyContext, SessionRules, authorize_connection, builtin_denial, mapped_role,
+};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
 use crate::usage::accounts::UsageAccounts;
@@ -69,7 +71,11 @@ impl ConnectingClient {
             reason: error.to_string(),
             next_step: "ask an administrator".into(),
         })?;
-        let limits = connect(inputs.policies, &inputs.subject(&actor), &self.context(now, usage))?;
+        let limits = authorize_connection(
+            inputs.policies,
+            &inputs.subject(&actor),
+            &self.context(now, usage),
+        )?;
         Ok((actor, limits))
     }
 }
@@ -111,7 +117,7 @@ impl<'a> PolicyInputs<'a> {
         (action == StaleConfigAction::Refuse || facts.needs_strict_audit()).then(|| {
 let reason = "this edge has not heard from its control plane for longer than the environment allows";
 let next_step = "ask an operator to restore the control plane, then retry".to_owned();
-refusal(STALE_CONFIGURATION_RULE, Denial { reason: reason.to_owned(), next_step }, self.config.epoch)
+builtin_denial(STALE_CONFIGURATION_RULE, Denial { reason: reason.to_owned(), next_step }, self.config.epoch)
 })
     }
 }
@@ -138,7 +144,7 @@ impl Authorization {
         let usage = ledger.account(&client.principal, now).last_hour(now);
         let (actor, limits) = client.check_connect(inputs, now, usage)?;
         let delegated = client.delegated.as_deref();
-        let role = role_of(inputs.database, &actor, delegated)?;
+        let role = mapped_role(inputs.database, &actor, delegated)?;
         let is_read_only =
             limits.read_only || delegated.is_some_and(|it| it.channel == SessionChannel::Query);
         let mut accounts =
@@ -155,7 +161,7 @@ impl Authorization {
         if limits.read_only && !self.is_read_only {
             return Err("this principal's sessions are now read-only".into());
         }
-        let role = role_of(inputs.database, &actor, self.client.delegated.as_deref());
+        let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref());
         if role.map_err(|denial| denial.reason)? != self.role {
             return Err("this principal now uses a different database role".into());
         }

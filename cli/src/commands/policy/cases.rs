@@ -110,7 +110,7 @@ impl CaseContext {
             delegated: delegated
                 .map(|it| DelegatedContext { has_read: self.has_read.clone(), ..it }.into()),
             rows_expected: self.rows_expected,
-            ..RequestContext::at(Timestamp(time.unix_timestamp() * 1_000_000))
+            ..RequestContext::at_time(Timestamp(time.unix_timestamp() * 1_000_000))
         })
     }
 }

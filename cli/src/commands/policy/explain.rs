@@ -120,7 +120,7 @@ pub(super) async fn run(
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(now);
     let delegated = sample_delegation(&actor, SessionChannel::Postgres).map(Into::into);
-    let context = RequestContext { delegated, ..RequestContext::at(now) };
+    let context = RequestContext { delegated, ..RequestContext::at_time(now) };
     let explained = SnapshotDatabase::new(&snapshot).explain(
         &files::compile(&files)?,
         (&actor, &context),

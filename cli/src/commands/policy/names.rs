@@ -9,7 +9,7 @@ use writ_decision::simulation::{CatalogSnapshot, DatabaseProfile};
 use writ_model::config::{ColumnClassification, PolicyFile};
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::ids::DETECTED_TAGS;
-use writ_policy::{PolicyReference, ReferenceKind as Kind, entity_id, references};
+use writ_policy::{PolicyReference, ReferenceKind as Kind, entity_id, find_references};
 
 use super::installation::{self, PrincipalMap};
 use super::snapshot::SchemaSnapshot;
@@ -32,7 +32,8 @@ impl KnownNames {
         let others = [UNCLASSIFIED, SYSTEM_SENSITIVE, writ_sql::WORK_TAG, UNTRUSTED_TEXT];
         DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));
         known.add(Kind::Group, writ_model::approval::access::OBSERVE_GROUP);
-        let of_pack = writ_policy::default_pack().iter().flat_map(references).collect::<Vec<_>>();
+        let of_pack =
+            writ_policy::default_pack().iter().flat_map(find_references).collect::<Vec<_>>();
         of_pack
             .iter()
             .filter(|it| it.kind == Kind::Group)
@@ -103,7 +104,7 @@ impl KnownNames {
     }
 
     fn unknown_references(&self, files: &[PolicyFile]) -> Vec<PolicyReference> {
-        let all: Vec<PolicyReference> = files.iter().flat_map(references).collect();
+        let all: Vec<PolicyReference> = files.iter().flat_map(find_references).collect();
         let is_requestable =
             |name: &str| all.iter().any(|it| it.kind == Kind::RequestableGroup && it.name == name);
         let exists = |PolicyReference { kind, name, .. }: &PolicyReference| match kind {
@@ -119,7 +120,7 @@ impl KnownNames {
 
     /// Returns a message for each unknown name, with its position and the nearest known name.
     pub(super) fn unknown_name_messages(&self, files: &[PolicyFile]) -> Vec<String> {
-        let describe = |PolicyReference { kind, name, place }| {
+        let describe = |PolicyReference { kind, name, location: place }| {
             let edits = |known: &&String| strsim::damerau_levenshtein(known, &name);
             let near = self
                 .names_of_kind(kind)

@@ -11,7 +11,7 @@ use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, sample_deleg
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
-use writ_policy::{Policies, RequestContext, strings_near, with_default_pack};
+use writ_policy::{Policies, RequestContext, strings_in_rules_using, with_default_pack};
 use writ_proto::v1;
 
 use super::history::PolicyHistory;
@@ -179,7 +179,7 @@ fn recorded_context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> Req
         application_name: group.column_text("application_name").to_owned(),
         rows_expected: group.column_text("rows_expected").parse().ok(),
         delegated: delegated.map(Into::into),
-        ..RequestContext::at(at)
+        ..RequestContext::at_time(at)
     }
 }
 
@@ -247,7 +247,7 @@ async fn replay_traffic(
         .collect();
     let keys = OPTIONAL_KEYS
         .into_iter()
-        .filter(|(attributes, _)| strings_near(&all, attributes).is_some());
+        .filter(|(attributes, _)| strings_in_rules_using(&all, attributes).is_some());
     let keys: Vec<&str> = keys.map(|(_, column)| column).collect();
     let traffic = RecordedTraffic::load((settings, lake), period, None, &keys).await?;
     if traffic.groups.is_empty() {

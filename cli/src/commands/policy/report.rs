@@ -75,7 +75,7 @@ impl PlanReport {
         (current, proposed): (&Policies, &Policies),
         replaces: String,
     ) -> Self {
-        let (before, after) = (current.sources(), proposed.sources());
+        let (before, after) = (current.rule_sources(), proposed.rule_sources());
         let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for id in before.keys().chain(after.keys().filter(|id| !before.contains_key(*id))) {
             let kind = match (before.get(id), after.get(id)) {

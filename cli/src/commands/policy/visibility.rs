@@ -76,7 +76,8 @@ impl VisibilityEvaluator {
     /// be determined.
     fn column_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
         let delegated = sample_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
-        let context = RequestContext { delegated, ..RequestContext::at(Timestamp(now_micros())) };
+        let context =
+            RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
         let session =
             SimulatedSession::connect(&self.policies, (&self.actor, &self.database), &context)
                 .map_err(|refusal| {

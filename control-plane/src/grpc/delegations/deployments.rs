@@ -56,7 +56,7 @@ impl AdminHandler {
         };
         let amr: Vec<String> =
             caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self.visibility.compiled_policies(&state)?.request_deployment(
+        let permitted = self.visibility.compiled_policies(&state)?.decide_deployment(
             &subject,
             deployment.duration,
             (now, &amr),

@@ -9,7 +9,7 @@ const READ_ONLY_RULE: &str = "read-only-session";
 const BOUND_RULE: &str = "bounded-changes";
 
 /// Returns the rule ID and denial if the statement must be rejected regardless of other policies.
-pub(crate) fn refusal(
+pub(crate) fn session_limit_denial(
     facts: &StatementFacts,
     limits: &Limits,
     read_only: bool,

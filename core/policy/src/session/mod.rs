@@ -5,7 +5,7 @@ pub mod deployment;
 mod limit_checks;
 mod roles;
 
-pub use roles::{ROLE_RULE, SessionRules, connect, role_of};
+pub use roles::{ROLE_RULE, SessionRules, authorize_connection, mapped_role};
 use writ_model::{Decision, Denial, Epoch, Limits, RuleId, StatementFacts, Verdict};
 
 use crate::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
@@ -60,8 +60,9 @@ impl PolicyContext<'_> {
         }
         let channel = delegated.map(|it| it.channel).unwrap_or_default();
         let of_session = || {
-            roles::refusal(self.session.role, role, facts)
-                .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only))
+            roles::role_change_denial(self.session.role, role, facts).or_else(|| {
+                limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
+            })
         };
         let is_denied = matches!(decision.verdict, Verdict::Deny(_));
         let refusal = delegation::tool_refusal(channel, facts)
@@ -77,7 +78,7 @@ impl PolicyContext<'_> {
 
 /// Returns a denial by one of Writ's built-in rules, without evaluating policy.
 #[must_use]
-pub fn refusal(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
+pub fn builtin_denial(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
     Decision {
         verdict: Verdict::Deny(denial),
         rules: rule.parse::<RuleId>().into_iter().collect(),

@@ -26,12 +26,12 @@ pub struct SessionRules<'a> {
 }
 
 /// Returns the limits of an actor's session, or the denial if the actor may not connect.
-pub fn connect(
+pub fn authorize_connection(
     policies: &Policies,
     subject: &PolicySubject<'_>,
     context: &RequestContext,
 ) -> Result<Limits, Denial> {
-    let decision = policies.connect(subject, context);
+    let decision = policies.decide_connect(subject, context);
     match decision.verdict {
         Verdict::Allow => match context.deployment() {
             None => Ok(decision.limits),
@@ -55,7 +55,7 @@ pub fn connect(
 /// Returns the role to which the database maps `actor`, or `None` if it has no role mappings.
 ///
 /// Any user can delegate to any agent, so a delegation gets the role of its person and never the agent's own.
-pub fn role_of(
+pub fn mapped_role(
     database: &Database,
     actor: &Actor,
     delegated: Option<&DelegatedContext>,
@@ -81,7 +81,7 @@ pub fn role_of(
 
 /// Returns the rule ID and denial if the statement could run as a role other than `role`. `now` is
 /// the current role as reported by the database.
-pub(crate) fn refusal(
+pub(crate) fn role_change_denial(
     role: Option<&str>,
     now: &str,
     facts: &StatementFacts,

@@ -12,7 +12,7 @@ fn hold_rule(id: &str, annotations: &str) -> String {
     )
 }
 
-fn terms(rules: &[&str], kind: StatementKind) -> HoldTerms {
+fn hold_terms(rules: &[&str], kind: StatementKind) -> HoldTerms {
     let rules: String =
         rules.iter().zip(["a", "b"]).map(|(annotations, id)| hold_rule(id, annotations)).collect();
     let facts = facts(&[kind], &[], &[relation("public", "orders", &["id"])]);
@@ -27,7 +27,7 @@ fn the_owner_approves_before_other_groups() {
     let steps = |rules: &[&str]| {
         let groups =
             |step: ApprovalStep| step.approvers.iter().map(ToString::to_string).collect::<String>();
-        terms(rules, StatementKind::Insert).steps().into_iter().map(groups).collect::<Vec<_>>()
+        hold_terms(rules, StatementKind::Insert).steps().into_iter().map(groups).collect::<Vec<_>>()
     };
     assert_eq!(steps(&[r#"@approvers("owner")"#]), ["team-shop"]);
     assert_eq!(steps(&[r#"@approvers("owner") @then_approvers("dba")"#]), ["team-shop", "dba"]);
@@ -38,10 +38,10 @@ fn the_owner_approves_before_other_groups() {
 fn updates_and_deletes_get_a_dry_run_unless_a_rule_turns_it_off() {
     let [plain, on, off] =
         ["", "@dry_run", r#"@dry_run("off")"#].map(|it| format!(r#"@approvers("dba") {it}"#));
-    assert!(terms(&[&plain], StatementKind::Delete).dry_run);
-    assert!(!terms(&[&plain], StatementKind::Insert).dry_run);
-    assert!(terms(&[&on], StatementKind::Insert).dry_run);
-    assert!(!terms(&[&on, &off], StatementKind::Delete).dry_run);
+    assert!(hold_terms(&[&plain], StatementKind::Delete).dry_run);
+    assert!(!hold_terms(&[&plain], StatementKind::Insert).dry_run);
+    assert!(hold_terms(&[&on], StatementKind::Insert).dry_run);
+    assert!(!hold_terms(&[&on, &off], StatementKind::Delete).dry_run);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn misused_annotations_do_not_compile() {
 }
 
 #[test]
-fn only_rules_about_access_let_users_request_it() {
+fn temporary_access_requests_need_a_matching_access_rule_not_a_blanket_permit() {
     let policies = with_pack(r#"@id("everything") permit (principal, action, resource);"#);
     let may = |id, groups: &[&str], group: &str, hours: u64, emergency| {
         let access = RequestedAccess {
@@ -70,7 +70,7 @@ fn only_rules_about_access_let_users_request_it() {
             duration: DurationMs::from_seconds(hours * 3_600),
             emergency,
         };
-        policies.request_access(&principal(id, groups), &access, (Timestamp(0), &[])).is_ok()
+        policies.decide_access_request(&principal(id, groups), &access, (Timestamp(0), &[])).is_ok()
     };
     assert!(may("user:dana", &["developers"], "pii-readers", 4, false));
     assert!(!may("user:dana", &["developers"], "pii-readers", 5, false));

@@ -5,8 +5,8 @@ use writ_model::{Actor, StatementFacts};
 use writ_policy::{Policies, PolicyFile, PolicySubject, with_default_pack};
 
 use crate::common::{
-    actor, agent, dana, danas_agent, database, decide, facts, pack, reason, relation, request,
-    rules, sensitivity, with_pack,
+    actor, agent, dana, danas_agent, database, decide, default_policies, facts, reason, relation,
+    request, rule_ids, sensitivity, with_pack,
 };
 
 fn select(columns: &[&str]) -> StatementFacts {
@@ -59,7 +59,7 @@ fn each_way_to_name_a_column_forbids_that_column_only() {
 }
 
 #[test]
-fn a_rule_for_a_person_binds_her_agent_and_every_tag_of_a_column_counts() {
+fn a_users_column_rule_applies_to_their_agent_and_to_any_tag_of_a_column() {
     let policies = with_pack(
         r#"forbid (principal is User, action == Action::"Export", resource) when { resource.tag == "b" };"#,
     );
@@ -94,20 +94,24 @@ fn an_agent_cannot_write_a_column_that_is_masked_for_it() {
     let insert = facts(&[Insert], &[], &[relation("public", "customers", &["id", "email"])]);
     for write in [update("email"), insert] {
         assert_eq!(
-            rules(&decide(&pack(), &danas_agent(), "staging", &write)),
+            rule_ids(&decide(&default_policies(), &danas_agent(), "staging", &write)),
             ["pack.agents-no-masked-writes"]
         );
-        assert_eq!(verdict(&pack(), &dana(), &write), "allow");
+        assert_eq!(verdict(&default_policies(), &dana(), &write), "allow");
         assert_eq!(
-            verdict(&pack(), &agent(&["admins"], &[("user:ada", &["admins"])]), &write),
+            verdict(&default_policies(), &agent(&["admins"], &[("user:ada", &["admins"])]), &write),
             "allow"
         );
         assert_eq!(
-            verdict(&pack(), &agent(&["admins"], &[("user:dana", &["developers"])]), &write),
+            verdict(
+                &default_policies(),
+                &agent(&["admins"], &[("user:dana", &["developers"])]),
+                &write
+            ),
             "deny"
         );
     }
-    assert_eq!(verdict(&pack(), &danas_agent(), &update("tier")), "allow");
+    assert_eq!(verdict(&default_policies(), &danas_agent(), &update("tier")), "allow");
 }
 
 #[test]
@@ -121,7 +125,7 @@ fn an_exemption_lifts_only_the_holds_that_it_names() {
     assert_eq!(verdict(&policies, &actor("service:other", &[]), &drop("scratch")), "hold");
     let other_hold = r#"@id("all") @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource);"#;
     assert_eq!(
-        rules(&decide(
+        rule_ids(&decide(
             &with_pack(&[exemption, other_hold].concat()),
             &ci,
             "prod",
@@ -132,7 +136,7 @@ fn an_exemption_lifts_only_the_holds_that_it_names() {
 }
 
 #[test]
-fn rules_that_would_not_do_what_they_say_are_rejected() {
+fn column_permits_and_invalid_exemptions_fail_and_row_only_budgets_warn() {
     let anyone = r#"(principal, action == Action::"WithoutApproval", resource);"#;
     for (rule, expected) in [
         (r#"permit (principal, action == Action::"Read", resource) when { resource.tag != "pii.salary" };"#.to_owned(), "per table"),

@@ -84,11 +84,11 @@ pub(crate) fn with_pack(text: &str) -> Policies {
     Policies::compile(&files).unwrap_or_else(|e| panic!("{e}"))
 }
 
-pub(crate) fn pack() -> Policies {
+pub(crate) fn default_policies() -> Policies {
     with_pack("")
 }
 
-pub(crate) fn only(text: &str) -> Policies {
+pub(crate) fn without_pack(text: &str) -> Policies {
     let file = PolicyFile { name: "site.cedar".to_owned(), text: text.to_owned() };
     Policies::compile(&[file]).unwrap_or_else(|e| panic!("{e}"))
 }
@@ -135,7 +135,7 @@ pub(crate) fn sensitivity(relation: &str, column: &str, tag: &str) -> ColumnSens
     }
 }
 
-pub(crate) fn sensitive() -> Vec<ColumnSensitivity> {
+pub(crate) fn sensitive_columns() -> Vec<ColumnSensitivity> {
     vec![
         sensitivity("customers", "email", "pii.email"),
         sensitivity("orders", "ship_email", "pii.email"),
@@ -156,12 +156,12 @@ pub(crate) fn decide(
         is_protected: database.environment.as_str().starts_with("prod"),
         epoch: Epoch(7),
     };
-    p.decide(&subject, &request(), facts, &sensitive())
+    p.decide(&subject, &request(), facts, &sensitive_columns())
 }
 
 pub(crate) fn connect(p: &Policies, actor: &Actor, environment: &str) -> Decision {
     let database = database(environment);
-    p.connect(
+    p.decide_connect(
         &PolicySubject {
             actor,
             database: &database,
@@ -180,16 +180,16 @@ pub(crate) fn masks(p: &Policies, actor: &Actor) -> ColumnMasks {
         is_protected: database.environment.as_str().starts_with("prod"),
         epoch: Epoch(7),
     };
-    p.masks(&subject, &request(), &sensitive()).expect("masks")
+    p.masks(&subject, &request(), &sensitive_columns()).expect("masks")
 }
 
 /// Returns the masked columns, formatted as `table.column kind`.
-pub(crate) fn masked(p: &Policies, actor: &Actor) -> BTreeSet<String> {
+pub(crate) fn masked_columns(p: &Policies, actor: &Actor) -> BTreeSet<String> {
     let masks = masks(p, actor);
     masks.iter().map(|(_, table, column, m)| format!("{table}.{column} {:?}", m.kind)).collect()
 }
 
-pub(crate) fn rules(decision: &Decision) -> Vec<&str> {
+pub(crate) fn rule_ids(decision: &Decision) -> Vec<&str> {
     decision.rules.iter().map(|r| r.as_str()).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use writ_policy::{Policies, PolicyFile, PolicyProblem, default_pack};
 
-fn problems(text: &str) -> Vec<PolicyProblem> {
+fn compile_problems(text: &str) -> Vec<PolicyProblem> {
     let file = PolicyFile { name: "site.cedar".to_owned(), text: text.to_owned() };
     match Policies::compile(&[file]) {
         Ok(_) => panic!("compiles: {text}"),
@@ -11,8 +11,8 @@ fn problems(text: &str) -> Vec<PolicyProblem> {
 }
 
 /// Returns the line and message of the only problem in `text`.
-fn problem(text: &str) -> (usize, String) {
-    let found = problems(text);
+fn single_problem(text: &str) -> (usize, String) {
+    let found = compile_problems(text);
     let [only] = found.as_slice() else { panic!("{found:?}") };
     assert_eq!(only.file, "site.cedar");
     (only.line, only.to_string())
@@ -37,19 +37,21 @@ fn the_default_pack_compiles_and_names_every_rule() {
 #[test]
 fn syntax_errors_name_file_and_line() {
     let (line, text) =
-        problem("permit (principal, action, resource);\n\npermit (principal action);\n");
+        single_problem("permit (principal, action, resource);\n\npermit (principal action);\n");
     assert_eq!(line, 3);
     assert!(text.starts_with("site.cedar:3:"), "{text}");
 }
 
 #[test]
-fn unknown_names_are_found_by_the_schema() {
-    let (line, text) = problem("// x\npermit (principal, action == Action::\"Raed\", resource);");
+fn unknown_actions_and_attributes_fail_schema_validation() {
+    let (line, text) =
+        single_problem("// x\npermit (principal, action == Action::\"Raed\", resource);");
     assert_eq!(line, 2, "{text}");
     assert!(text.contains("Raed"), "{text}");
-    let (line, _) = problem("permit (principal, action, resource)\nwhen {\n  context.bonded };");
+    let (line, _) =
+        single_problem("permit (principal, action, resource)\nwhen {\n  context.bonded };");
     assert_eq!(line, 3);
-    problems("permit (principal, action == Action::\"Read\", resource is Column);");
+    compile_problems("permit (principal, action == Action::\"Read\", resource is Column);");
 }
 
 #[test]
@@ -58,7 +60,7 @@ fn validation_problems_name_the_rule_by_its_id() {
     // An error, and a warning that counts as one.
     for condition in ["context.bonded", "false"] {
         let rule = format!("forbid (principal, action, resource) when {{ {condition} }};");
-        for found in problems(&format!("{first}@id(\"site.guard\")\n{rule}")) {
+        for found in compile_problems(&format!("{first}@id(\"site.guard\")\n{rule}")) {
             assert!(found.message.contains("`site.guard`"), "{found}");
             assert!(!found.message.contains("policy1"), "{found}");
         }
@@ -66,7 +68,7 @@ fn validation_problems_name_the_rule_by_its_id() {
 }
 
 #[test]
-fn annotations_are_checked_where_they_stand() {
+fn invalid_annotations_are_reported_with_their_line_and_a_fix() {
     let first = "permit (principal, action, resource);\n";
     let held = r#"forbid (principal, action == Action::"WithoutApproval", resource);"#;
     for (annotations, expected) in [
@@ -84,18 +86,19 @@ fn annotations_are_checked_where_they_stand() {
         (r#"@approvers("dba") @mask("token")"#, "is only valid on"),
         (r#"@approvers("dba") @max_rows("10")"#, "write it on a `permit`"),
     ] {
-        let (line, text) = problem(&format!("{first}{annotations}\n{held}"));
+        let (line, text) = single_problem(&format!("{first}{annotations}\n{held}"));
         assert!(text.contains(expected), "{annotations}: {text}");
         assert!(line >= 2, "{annotations}: {text}");
     }
-    let (_, text) =
-        problem(r#"@approvers("dba") forbid (principal, action == Action::"Read", resource);"#);
+    let (_, text) = single_problem(
+        r#"@approvers("dba") forbid (principal, action == Action::"Read", resource);"#,
+    );
     assert!(text.contains("WithoutApproval"), "{text}");
 }
 
 #[test]
 fn two_rules_cannot_share_an_id() {
-    let (line, text) = problem(
+    let (line, text) = single_problem(
         "@id(\"x\") permit (principal, action, resource);\n@id(\"x\") permit (principal is User, action, resource);",
     );
     assert_eq!(line, 2);
@@ -104,12 +107,12 @@ fn two_rules_cannot_share_an_id() {
 
 #[test]
 fn templates_are_refused() {
-    let (_, text) = problem("permit (principal == ?principal, action, resource);");
+    let (_, text) = single_problem("permit (principal == ?principal, action, resource);");
     assert!(text.contains("templates are not supported"), "{text}");
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
+fn problems_of_all_files_are_reported_together() {
     let files = ["permit (;", "permit (principal, action == Action::\"Nope\", resource);"]
         .map(|text| PolicyFile { name: "f.cedar".to_owned(), text: text.to_owned() });
     let Err(error) = Policies::compile(&files) else { panic!("compiles") };

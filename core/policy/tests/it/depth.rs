@@ -9,12 +9,12 @@ use crate::common::*;
 /// The default stack size of a thread, which is less than a deep rule needs.
 const STACK_BYTES: usize = 2 * 1024 * 1024;
 
-fn rule(condition: &str) -> String {
+fn permit_when(condition: &str) -> String {
     format!("permit (principal, action, resource) when {{ {condition} }};")
 }
 
 /// Compiles and evaluates `text` on a thread with a small stack.
-fn connects(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
+fn decide_on_small_stack(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
     let work = move || {
         let file = PolicyFile { name: "site.cedar".to_owned(), text };
         let policies = Policies::compile(&[file]).map_err(|error| error.problems)?;
@@ -26,7 +26,7 @@ fn connects(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
 
 /// Returns one expression for each form of nesting, each at least `levels` deep. All evaluate to
 /// true.
-fn deep(levels: usize) -> Vec<(&'static str, String)> {
+fn nested_expressions(levels: usize) -> Vec<(&'static str, String)> {
     let person = "principal == User::\"dana\"";
     let nest =
         |open: &str, times: usize| format!("{}true{}", open.repeat(times), ")".repeat(times));
@@ -45,10 +45,10 @@ fn deep(levels: usize) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn what_compiles_can_be_decided_with() {
+fn policies_just_under_the_depth_limit_evaluate_on_a_small_stack() {
     // The rule around it has a few levels of its own.
-    for (way, condition) in deep(DEPTH_MAX - 10) {
-        match connects(rule(&condition)) {
+    for (way, condition) in nested_expressions(DEPTH_MAX - 10) {
+        match decide_on_small_stack(permit_when(&condition)) {
             Ok(verdict) => assert_eq!(verdict, Verdict::Allow, "{way}"),
             // Comparing with an empty literal is what Cedar's validator does not like.
             Err(problems) => {
@@ -59,10 +59,10 @@ fn what_compiles_can_be_decided_with() {
 }
 
 #[test]
-fn what_goes_too_deep_is_a_problem_with_a_place() {
+fn policies_over_the_depth_limit_fail_to_compile_with_a_position() {
     for levels in [DEPTH_MAX + 10, 100_000] {
-        for (way, condition) in deep(levels) {
-            let problems = connects(rule(&condition)).expect_err(way);
+        for (way, condition) in nested_expressions(levels) {
+            let problems = decide_on_small_stack(permit_when(&condition)).expect_err(way);
             assert!(problems[0].message.contains("nested deeper than"), "{way}: {problems:?}");
             assert!(problems[0].column > DEPTH_MAX, "{way}: {problems:?}");
         }
@@ -70,11 +70,11 @@ fn what_goes_too_deep_is_a_problem_with_a_place() {
 }
 
 #[test]
-fn long_lists_are_not_deep() {
+fn long_lists_and_many_rules_do_not_hit_the_depth_limit() {
     let people: Vec<String> = (0..2_000).map(|n| format!("User::\"u{n}\"")).collect();
     let listed =
         format!("principal is User && [{}, User::\"dana\"].contains(principal)", people.join(", "));
-    assert_eq!(connects(rule(&listed)), Ok(Verdict::Allow));
-    let many = rule("principal == User::\"nobody\"").repeat(300) + &rule("true");
-    assert_eq!(connects(many), Ok(Verdict::Allow));
+    assert_eq!(decide_on_small_stack(permit_when(&listed)), Ok(Verdict::Allow));
+    let many = permit_when("principal == User::\"nobody\"").repeat(300) + &permit_when("true");
+    assert_eq!(decide_on_small_stack(many), Ok(Verdict::Allow));
 }

@@ -18,8 +18,11 @@ fn limits(p: &Policies, actor: &writ_model::Actor) -> Limits {
 }
 
 #[test]
-fn the_smallest_limit_of_all_rules_that_permit_holds() {
-    assert!(limits(&pack(), &dana()).is_unlimited(), "control: without a rule nothing is limited");
+fn the_smallest_limit_among_permitting_rules_applies() {
+    assert!(
+        limits(&default_policies(), &dana()).is_unlimited(),
+        "control: without a rule nothing is limited"
+    );
     let p = with_pack(
         r#"@max_rows("1000") @max_bytes("10MB") permit (principal, action == Action::"Read", resource);
         @max_rows("200") permit (principal is Agent, action == Action::"WithoutApproval", resource);
@@ -36,7 +39,7 @@ fn the_smallest_limit_of_all_rules_that_permit_holds() {
 }
 
 #[test]
-fn an_approved_statement_keeps_no_limit_that_only_lack_of_approval_set() {
+fn limits_of_without_approval_rules_do_not_apply_to_held_statements() {
     let p = with_pack(
         r#"@max_rows("10") permit (principal, action == Action::"WithoutApproval", resource);
         @id("site.big") @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource)
@@ -52,14 +55,14 @@ fn an_approved_statement_keeps_no_limit_that_only_lack_of_approval_set() {
         };
         let mut request = request();
         request.rows_expected = rows;
-        p.decide(&subject, &request, &select(), &sensitive())
+        p.decide(&subject, &request, &select(), &sensitive_columns())
     };
     assert_eq!(ask(None).verdict, Verdict::Allow);
     assert_eq!(ask(Some(1_000)).limits.rows_max, Some(10));
     let held = ask(Some(5_000));
     assert_eq!(held.verdict.as_str(), "hold");
     assert_eq!(held.limits.rows_max, None);
-    assert!(p.wants_estimates() && !pack().wants_estimates());
+    assert!(p.wants_estimates() && !default_policies().wants_estimates());
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn budgets_belong_to_the_principal_that_the_rule_permits() {
         @id("site.people") @rows_per_day("9000") @bytes_per_day("1MB") @bytes_per_hour("1kB")
         permit (principal is User, action == Action::"Read", resource);"#,
     );
-    assert!(p.counts_usage() && !pack().counts_usage());
+    assert!(p.counts_usage() && !default_policies().counts_usage());
     let found: Vec<_> = limits(&p, &danas_agent())
         .budgets
         .into_iter()
@@ -86,7 +89,7 @@ fn budgets_belong_to_the_principal_that_the_rule_permits() {
 }
 
 #[test]
-fn a_rule_can_look_at_what_was_taken_in_the_last_hour() {
+fn a_rule_can_deny_by_rows_and_bytes_used_in_the_last_hour() {
     let p = with_pack(
         r#"@id("site.budget") forbid (principal, action == Action::"Read", resource)
         when { context.rows_last_hour > 1000 || context.bytes_last_hour > 65536 };"#,
@@ -104,13 +107,13 @@ fn a_rule_can_look_at_what_was_taken_in_the_last_hour() {
         };
         let mut request = request();
         request.usage = Usage { rows, bytes, bits: 0 };
-        let decision = p.decide(&subject, &request, &select(), &sensitive());
+        let decision = p.decide(&subject, &request, &select(), &sensitive_columns());
         assert_eq!(decision.verdict.as_str(), verdict, "{rows} {bytes}");
     }
 }
 
 #[test]
-fn a_time_window_is_in_utc() {
+fn hour_and_weekday_conditions_use_utc() {
     let p = with_pack(
         r#"@id("site.hours") @reason("changes are made on working days from 8 to 18 UTC")
         forbid (principal, action in [Action::"Write", Action::"Define"], resource)
@@ -141,16 +144,16 @@ fn a_time_window_is_in_utc() {
         };
         let mut request = request();
         request.now = Timestamp((MONDAY + hours * HOUR) * 1_000_000);
-        let decision = p.decide(&subject, &request, &insert, &sensitive());
+        let decision = p.decide(&subject, &request, &insert, &sensitive_columns());
         assert_eq!(decision.verdict.as_str(), verdict, "Monday + {hours} h");
-        let read = p.decide(&subject, &request, &select(), &sensitive());
+        let read = p.decide(&subject, &request, &select(), &sensitive_columns());
         assert_eq!(read.verdict, Verdict::Allow);
     }
 }
 
 #[test]
-fn definitions_are_permitted_by_schema_and_by_kind() {
-    let p = only(
+fn ddl_can_be_permitted_by_schema_and_object_kind() {
+    let p = without_pack(
         r#"permit (principal, action in [Action::"Connect", Action::"Read", Action::"WithoutApproval"], resource);
         permit (principal, action == Action::"Define", resource in Schema::"shop/scratch")
         when { ["table", "index"].containsAll(context.objects) && !context.kinds.contains("drop") };"#,
@@ -173,13 +176,13 @@ fn definitions_are_permitted_by_schema_and_by_kind() {
     ] {
         let decision = define(kind, schemas, object);
         assert_eq!(decision.verdict.as_str(), "deny", "{kind:?} {schemas:?} {object}");
-        assert_eq!(rules(&decision), ["closed.define"]);
+        assert_eq!(rule_ids(&decision), ["closed.define"]);
     }
     assert!(next_step(&define(K::Create, &[None], "table")).contains("schema-qualify"));
     // Control: the pack permits definitions in every schema of an unprotected environment.
     let mut anywhere = facts(&[K::Create], &[], &[]);
     anywhere.defined.schemas = [Some("public".to_owned()), None].into();
-    assert_eq!(decide(&pack(), &dana(), "staging", &anywhere).verdict, Verdict::Allow);
+    assert_eq!(decide(&default_policies(), &dana(), "staging", &anywhere).verdict, Verdict::Allow);
 }
 
 #[test]
@@ -196,12 +199,12 @@ fn an_allow_list_of_schemas_lets_nothing_else_through() {
     assert_eq!(reads(&["reporting"]).verdict, Verdict::Allow);
     assert_eq!(reads(&[]).verdict, Verdict::Allow, "SELECT 1");
     for schemas in [&["public"][..], &["reporting", "public"], &["pg_catalog"], &["reporting/x"]] {
-        assert_eq!(rules(&reads(schemas)).last(), Some(&"site.schemas"), "{schemas:?}");
+        assert_eq!(rule_ids(&reads(schemas)).last(), Some(&"site.schemas"), "{schemas:?}");
     }
 }
 
 #[test]
-fn a_function_is_opened_by_its_exact_name() {
+fn an_untrusted_function_is_permitted_only_by_its_exact_name() {
     let p = with_pack(
         r#"@id("site.report") permit (principal, action == Action::"Call", resource == Function::"shop/public/report");"#,
     );
@@ -213,9 +216,12 @@ fn a_function_is_opened_by_its_exact_name() {
     };
     let opened = decide(&p, &dana(), "prod", &with(&["public.report"]));
     assert_eq!(opened.verdict, Verdict::Allow);
-    assert!(opened.strict && rules(&opened).contains(&"site.report"), "opened and recorded (E2)");
+    assert!(
+        opened.strict && rule_ids(&opened).contains(&"site.report"),
+        "opened and recorded (E2)"
+    );
     assert_eq!(
-        decide(&pack(), &dana(), "prod", &with(&["public.report"])).verdict.as_str(),
+        decide(&default_policies(), &dana(), "prod", &with(&["public.report"])).verdict.as_str(),
         "deny"
     );
     for names in [
@@ -227,22 +233,22 @@ fn a_function_is_opened_by_its_exact_name() {
         &["triggers of public.report"],
     ] {
         let decision = decide(&p, &dana(), "prod", &with(names));
-        assert_eq!(rules(&decision), ["closed.opaque"], "{names:?}");
+        assert_eq!(rule_ids(&decision), ["closed.opaque"], "{names:?}");
     }
     // Anything else that is not known stays closed.
     let mut more = with(&["public.report"]);
     more.opaque.insert(OpaqueReason::DynamicSql("DO".into()));
-    assert_eq!(rules(&decide(&p, &dana(), "prod", &more)), ["closed.opaque"]);
+    assert_eq!(rule_ids(&decide(&p, &dana(), "prod", &more)), ["closed.opaque"]);
     // For an agent, everyone it acts for must be permitted too.
     let people = with_pack(
         r#"permit (principal is Agent, action == Action::"Call", resource == Function::"shop/public/report");"#,
     );
     let decision = decide(&people, &danas_agent(), "prod", &with(&["public.report"]));
-    assert_eq!(rules(&decision), ["closed.opaque"]);
+    assert_eq!(rule_ids(&decision), ["closed.opaque"]);
 }
 
 #[test]
-fn an_allow_list_of_functions_closes_the_harmless_ones_too() {
+fn a_function_allow_list_also_denies_unlisted_harmless_functions() {
     let p = with_pack(
         r#"@id("site.functions") @reason("agents may only count")
         forbid (principal is Agent, action == Action::"Call", resource)
@@ -256,13 +262,13 @@ fn an_allow_list_of_functions_closes_the_harmless_ones_too() {
     let agent = |names: &[&str]| decide(&p, &danas_agent(), "prod", &calls(names));
     assert_eq!(agent(&["count", "sum"]).verdict, Verdict::Allow);
     let refused = agent(&["count", "string_agg"]);
-    assert_eq!(rules(&refused), ["site.functions"]);
+    assert_eq!(rule_ids(&refused), ["site.functions"]);
     assert_eq!(reason(&refused), "agents may only count");
     assert_eq!(decide(&p, &dana(), "prod", &calls(&["string_agg"])).verdict, Verdict::Allow);
 }
 
 #[test]
-fn limits_are_checked_where_they_stand() {
+fn invalid_or_misplaced_limit_annotations_fail_to_compile() {
     let read = r#"permit (principal, action == Action::"Read", resource);"#;
     for (rule, expected) in [
         (format!(r#"@max_rows("0") {read}"#), "write 1 or more"),

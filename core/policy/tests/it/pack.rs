@@ -15,23 +15,23 @@ fn verdict(
 }
 
 /// Returns a write to a column that is masked for nobody.
-fn tiers() -> writ_model::RelationUse {
+fn unmasked_column_write() -> writ_model::RelationUse {
     relation("public", "customers", &["tier"])
 }
 
 /// Returns statements that are allowed for everyone with access, in every environment.
-fn harmless() -> Vec<(&'static str, StatementFacts)> {
+fn harmless_statements() -> Vec<(&'static str, StatementFacts)> {
     let pg_class = relation("pg_catalog", "pg_class", &["oid", "relname", "relkind"]);
     let pg_namespace = relation("pg_catalog", "pg_namespace", &["oid", "nspname"]);
     vec![
         ("select", facts(&[K::Select], &[customers()], &[])),
         ("select 1", facts(&[K::Select], &[], &[])),
         ("\\d", facts(&[K::Select], &[pg_class, pg_namespace], &[])),
-        ("insert", facts(&[K::Insert], &[], &[tiers()])),
-        ("update where", facts(&[K::Update], &[customers()], &[tiers()])),
-        ("delete where", facts(&[K::Delete], &[customers()], &[tiers()])),
-        ("merge", facts(&[K::Merge], &[customers()], &[tiers()])),
-        ("copy from stdin", facts(&[K::CopyIn], &[], &[tiers()])),
+        ("insert", facts(&[K::Insert], &[], &[unmasked_column_write()])),
+        ("update where", facts(&[K::Update], &[customers()], &[unmasked_column_write()])),
+        ("delete where", facts(&[K::Delete], &[customers()], &[unmasked_column_write()])),
+        ("merge", facts(&[K::Merge], &[customers()], &[unmasked_column_write()])),
+        ("copy from stdin", facts(&[K::CopyIn], &[], &[unmasked_column_write()])),
         ("copy to stdout", facts(&[K::CopyOut], &[customers()], &[])),
         ("create table", facts(&[K::Create], &[], &[])),
         ("create table as", facts(&[K::Create, K::Select], &[customers()], &[])),
@@ -49,29 +49,29 @@ fn harmless() -> Vec<(&'static str, StatementFacts)> {
     ]
 }
 
-fn destructive() -> Vec<(&'static str, StatementFacts)> {
+fn destructive_statements() -> Vec<(&'static str, StatementFacts)> {
     let mut drop = facts(&[K::Drop], &[], &[]);
     drop.defines.insert("customers".to_owned());
     let unbounded = |kind| {
-        let mut f = facts(&[kind], &[customers()], &[tiers()]);
+        let mut f = facts(&[kind], &[customers()], &[unmasked_column_write()]);
         f.extent = WriteExtent::Everything;
         f
     };
     vec![
         ("drop", drop),
         ("alter", facts(&[K::Alter], &[], &[])),
-        ("truncate", facts(&[K::Truncate], &[], &[tiers()])),
+        ("truncate", facts(&[K::Truncate], &[], &[unmasked_column_write()])),
         ("update", unbounded(K::Update)),
         ("delete", unbounded(K::Delete)),
         ("explain delete", {
-            let mut f = facts(&[K::Explain, K::Delete], &[], &[tiers()]);
+            let mut f = facts(&[K::Explain, K::Delete], &[], &[unmasked_column_write()]);
             f.extent = WriteExtent::Everything;
             f
         }),
     ]
 }
 
-fn closed() -> Vec<(&'static str, StatementFacts)> {
+fn always_denied_statements() -> Vec<(&'static str, StatementFacts)> {
     let opaque = |kind, why| {
         let mut f = facts(&[kind], &[customers()], &[]);
         f.opaque.insert(why);
@@ -97,7 +97,7 @@ fn closed() -> Vec<(&'static str, StatementFacts)> {
     ]
 }
 
-fn developer_service_admin() -> [writ_model::Actor; 4] {
+fn non_agent_actors() -> [writ_model::Actor; 4] {
     [
         dana(),
         actor("service:billing", &[]),
@@ -108,12 +108,12 @@ fn developer_service_admin() -> [writ_model::Actor; 4] {
 
 #[test]
 fn harmless_statements_pass_for_people_services_and_agents() {
-    let p = pack();
-    let mut everyone = developer_service_admin().to_vec();
+    let p = default_policies();
+    let mut everyone = non_agent_actors().to_vec();
     everyone.push(danas_agent());
     for who in &everyone {
         for env in ["prod", "staging"] {
-            for (name, f) in harmless() {
+            for (name, f) in harmless_statements() {
                 let decision = decide(&p, who, env, &f);
                 assert_eq!(
                     decision.verdict,
@@ -130,40 +130,40 @@ fn harmless_statements_pass_for_people_services_and_agents() {
 
 #[test]
 fn destruction_in_prod_waits_for_a_dba() {
-    let p = pack();
-    for who in &developer_service_admin() {
-        for (name, f) in destructive() {
+    let p = default_policies();
+    for who in &non_agent_actors() {
+        for (name, f) in destructive_statements() {
             let decision = decide(&p, who, "prod", &f);
             let Verdict::Hold(terms) = &decision.verdict else { panic!("{name}: {decision:?}") };
             assert_eq!(terms.approvers, vec!["dba".parse().expect("a group")], "{name}");
             assert_eq!((terms.quorum, terms.expires), (1, DurationMs::from_seconds(300)));
             assert!(terms.reason.contains("wait for a DBA"), "{name}");
             assert!(decision.strict, "{name}: held statements are strict (E6)");
-            assert!(rules(&decision).iter().any(|r| r.starts_with("pack.hold-")), "{name}");
+            assert!(rule_ids(&decision).iter().any(|r| r.starts_with("pack.hold-")), "{name}");
         }
     }
 }
 
 #[test]
 fn destruction_in_prod_is_refused_for_agents() {
-    let p = pack();
+    let p = default_policies();
     for admin_behind in
         [danas_agent(), agent(&["admins", "dba"], &[("user:ada", &["admins", "dba"])])]
     {
-        for (name, f) in destructive() {
+        for (name, f) in destructive_statements() {
             let decision = decide(&p, &admin_behind, "prod", &f);
             assert_eq!(decision.verdict.as_str(), "deny", "{name}");
             assert!(reason(&decision).starts_with("agents may not"), "{name}");
             assert!(next_step(&decision).contains("the person you act for"), "{name}");
-            assert!(rules(&decision).iter().any(|r| r.starts_with("pack.agents-no-")), "{name}");
+            assert!(rule_ids(&decision).iter().any(|r| r.starts_with("pack.agents-no-")), "{name}");
         }
     }
 }
 
 #[test]
-fn destruction_elsewhere_passes() {
-    let p = pack();
-    for (name, f) in destructive() {
+fn destructive_statements_are_allowed_in_staging() {
+    let p = default_policies();
+    for (name, f) in destructive_statements() {
         assert_eq!(verdict(&p, &dana(), "staging", &f), "allow", "{name}");
         assert_eq!(verdict(&p, &danas_agent(), "staging", &f), "allow", "{name}");
     }
@@ -171,12 +171,12 @@ fn destruction_elsewhere_passes() {
 
 #[test]
 fn administration_and_opaque_statements_are_refused_everywhere_for_everyone() {
-    let p = pack();
-    let mut everyone = developer_service_admin().to_vec();
+    let p = default_policies();
+    let mut everyone = non_agent_actors().to_vec();
     everyone.push(agent(&["admins"], &[("user:ada", &["admins"])]));
     for who in &everyone {
         for env in ["prod", "staging"] {
-            for (name, f) in closed() {
+            for (name, f) in always_denied_statements() {
                 let decision = decide(&p, who, env, &f);
                 assert_eq!(decision.verdict.as_str(), "deny", "{name} by {}", who.principal.id);
                 assert!(!decision.rules.is_empty(), "{name}: a refusal names its rule");
@@ -191,21 +191,21 @@ fn administration_and_opaque_statements_are_refused_everywhere_for_everyone() {
 }
 
 #[test]
-fn refusals_say_what_is_not_known() {
-    let p = pack();
+fn default_denials_name_the_untrusted_function_or_statement_kind() {
+    let p = default_policies();
     let mut f = facts(&[K::Select], &[], &[]);
     f.opaque.insert(OpaqueReason::UntrustedFunction("public.leak".to_owned()));
     let decision = decide(&p, &dana(), "staging", &f);
     assert_eq!(reason(&decision), "function public.leak is not known to be harmless");
-    assert_eq!(rules(&decision), ["closed.opaque"]);
+    assert_eq!(rule_ids(&decision), ["closed.opaque"]);
     let decision = decide(&p, &dana(), "staging", &facts(&[K::Grant], &[], &[]));
     assert_eq!(reason(&decision), "no policy permits grant through the gateway");
-    assert_eq!(rules(&decision), ["closed.administer"]);
+    assert_eq!(rule_ids(&decision), ["closed.administer"]);
 }
 
 #[test]
 fn one_bad_statement_among_many_refuses_them_all() {
-    let p = pack();
+    let p = default_policies();
     let all = facts(&[K::Select, K::Drop, K::Grant], &[customers()], &[]);
     assert_eq!(verdict(&p, &dana(), "prod", &all), "deny");
     let held = facts(&[K::Select, K::Drop], &[customers()], &[]);
@@ -213,8 +213,8 @@ fn one_bad_statement_among_many_refuses_them_all() {
 }
 
 #[test]
-fn who_may_connect() {
-    let p = pack();
+fn developers_dbas_admins_and_services_may_connect_but_auditors_may_not() {
+    let p = default_policies();
     let ok = |who: &writ_model::Actor| connect(&p, who, "prod").verdict == Verdict::Allow;
     assert!(ok(&dana()));
     assert!(ok(&actor("user:bo", &["dba"])));
@@ -226,7 +226,7 @@ fn who_may_connect() {
     assert!(!ok(&actor("user:new", &[])));
     assert!(!ok(&agent(&["developers"], &[("user:ann", &["auditors"])])));
     let refused = connect(&p, &actor("user:ann", &["auditors"]), "prod");
-    assert_eq!(rules(&refused), ["closed.connect"]);
+    assert_eq!(rule_ids(&refused), ["closed.connect"]);
     // Whoever cannot connect cannot decide either, should a session outlive its rights.
     let select = facts(&[K::Select], &[], &[]);
     assert_eq!(verdict(&p, &actor("user:ann", &["auditors"]), "prod", &select), "deny");
@@ -234,20 +234,20 @@ fn who_may_connect() {
 
 #[test]
 fn only_admins_see_tagged_columns() {
-    let p = pack();
-    assert_eq!(masked(&p, &dana()).len(), 3);
-    assert_eq!(masked(&p, &actor("service:billing", &[])).len(), 3);
-    assert_eq!(masked(&p, &actor("user:bo", &["dba"])).len(), 3);
-    assert!(masked(&p, &actor("user:ada", &["admins"])).is_empty());
+    let p = default_policies();
+    assert_eq!(masked_columns(&p, &dana()).len(), 3);
+    assert_eq!(masked_columns(&p, &actor("service:billing", &[])).len(), 3);
+    assert_eq!(masked_columns(&p, &actor("user:bo", &["dba"])).len(), 3);
+    assert!(masked_columns(&p, &actor("user:ada", &["admins"])).is_empty());
     // The whole chain: neither an admin's agent nor an agent made admin for somebody else.
-    assert_eq!(masked(&p, &agent(&[], &[("user:ada", &["admins"])])).len(), 3);
-    assert_eq!(masked(&p, &agent(&["admins"], &[("user:dana", &["developers"])])).len(), 3);
-    assert!(masked(&p, &agent(&["admins"], &[("user:ada", &["admins"])])).is_empty());
+    assert_eq!(masked_columns(&p, &agent(&[], &[("user:ada", &["admins"])])).len(), 3);
+    assert_eq!(masked_columns(&p, &agent(&["admins"], &[("user:dana", &["developers"])])).len(), 3);
+    assert!(masked_columns(&p, &agent(&["admins"], &[("user:ada", &["admins"])])).is_empty());
 }
 
 #[test]
-fn a_write_that_asks_about_masked_values_waits_for_people_and_is_refused_to_others() {
-    let p = pack();
+fn a_write_that_could_probe_masked_values_is_held_for_users_and_denied_to_agents() {
+    let p = default_policies();
     let mut probe = facts(&[K::Insert], &[], &[customers()]);
     probe.opaque.insert(OpaqueReason::Oracle("public.customers.customers_email_key".into()));
     assert_eq!(verdict(&p, &dana(), "staging", &probe), "hold");
@@ -258,8 +258,8 @@ fn a_write_that_asks_about_masked_values_waits_for_people_and_is_refused_to_othe
 }
 
 #[test]
-fn code_that_others_would_run_is_looked_at() {
-    let p = pack();
+fn replacing_a_function_is_held_for_users_and_services_and_denied_to_agents() {
+    let p = default_policies();
     let mut replaces = facts(&[K::Create], &[], &[]);
     replaces.opaque.insert(OpaqueReason::Replacement("function f".into()));
     for environment in ["prod", "staging"] {
@@ -272,32 +272,32 @@ fn code_that_others_would_run_is_looked_at() {
 }
 
 /// `UPDATE orders SET status = 'shipped' WHERE status = 'paid'`.
-fn by_condition() -> StatementFacts {
-    let mut f = facts(&[K::Update], &[customers()], &[tiers()]);
+fn update_without_key() -> StatementFacts {
+    let mut f = facts(&[K::Update], &[customers()], &[unmasked_column_write()]);
     f.extent = WriteExtent::Filtered;
     f
 }
 
 #[test]
-fn what_no_key_bounds_a_count_does() {
-    let p = pack();
+fn prod_writes_not_bounded_by_a_key_get_a_row_limit_for_users_and_agents() {
+    let p = default_policies();
     let limit = |who: &writ_model::Actor, env: &str, f: &StatementFacts| {
         let decision = decide(&p, who, env, f);
         assert_eq!(decision.verdict, Verdict::Allow, "everyday work");
         decision.limits.rows_affected_max
     };
-    assert_eq!(limit(&dana(), "prod", &by_condition()), Some(1_000));
-    assert_eq!(limit(&danas_agent(), "prod", &by_condition()), Some(100));
-    assert_eq!(limit(&actor("service:billing", &[]), "prod", &by_condition()), None);
+    assert_eq!(limit(&dana(), "prod", &update_without_key()), Some(1_000));
+    assert_eq!(limit(&danas_agent(), "prod", &update_without_key()), Some(100));
+    assert_eq!(limit(&actor("service:billing", &[]), "prod", &update_without_key()), None);
     // Control: elsewhere, and where a key names the rows, nothing is counted.
-    assert_eq!(limit(&dana(), "staging", &by_condition()), None);
-    let by_key = facts(&[K::Update], &[customers()], &[tiers()]);
+    assert_eq!(limit(&dana(), "staging", &update_without_key()), None);
+    let by_key = facts(&[K::Update], &[customers()], &[unmasked_column_write()]);
     assert_eq!(limit(&danas_agent(), "prod", &by_key), None);
 }
 
 #[test]
-fn what_was_too_much_waits_for_a_dba_when_it_comes_again() {
-    let p = pack();
+fn retrying_a_write_over_the_row_limit_is_held_for_users_and_capped_for_agents() {
+    let p = default_policies();
     let again = |who: &writ_model::Actor, f: &StatementFacts| {
         let database = database("prod");
         let subject = writ_policy::PolicySubject {
@@ -307,22 +307,22 @@ fn what_was_too_much_waits_for_a_dba_when_it_comes_again() {
             epoch: Epoch(7),
         };
         let request = writ_policy::RequestContext { rows_undone: Some(4_001), ..request() };
-        p.decide(&subject, &request, f, &sensitive())
+        p.decide(&subject, &request, f, &sensitive_columns())
     };
-    let held = again(&dana(), &by_condition());
+    let held = again(&dana(), &update_without_key());
     assert!(matches!(held.verdict, Verdict::Hold(_)));
     assert_eq!(held.limits.rows_affected_max, None, "what is approved runs to its end");
     // An agent has no way to more: its person has.
-    let agent = again(&danas_agent(), &by_condition());
+    let agent = again(&danas_agent(), &update_without_key());
     assert_eq!((&agent.verdict, agent.limits.rows_affected_max), (&Verdict::Allow, Some(100)));
 }
 
 #[test]
-fn what_cannot_be_counted_waits_or_is_refused_unless_a_key_bounds_it() {
-    let p = pack();
-    let mut inside_with = by_condition();
+fn uncountable_prod_writes_are_held_or_denied_unless_bounded_by_a_key() {
+    let p = default_policies();
+    let mut inside_with = update_without_key();
     inside_with.uncounted_changes = true;
-    let mut with_commit = by_condition();
+    let mut with_commit = update_without_key();
     with_commit.kinds.insert(K::Transaction);
     with_commit.statements = 3;
     for f in [inside_with, with_commit] {

@@ -14,13 +14,13 @@ fn select() -> writ_model::StatementFacts {
 }
 
 #[test]
-fn nothing_permits_nothing() {
+fn an_empty_policy_set_denies_and_masks_everything() {
     let p = Policies::compile(&[]).expect("an empty set");
     let decision = decide(&p, &dana(), "dev", &select());
     assert_eq!(decision.verdict.as_str(), "deny");
-    assert_eq!(rules(&decision), ["closed.read"]);
+    assert_eq!(rule_ids(&decision), ["closed.read"]);
     assert_eq!(connect(&p, &dana(), "dev").verdict.as_str(), "deny");
-    assert_eq!(masked(&p, &actor("user:ada", &["admins"])).len(), 3);
+    assert_eq!(masked_columns(&p, &actor("user:ada", &["admins"])).len(), 3);
 }
 
 #[test]
@@ -29,16 +29,16 @@ fn a_rule_that_fails_to_evaluate_refuses() {
     let fine = format!(
         r#"{ALL} @id("odd") forbid (principal, action, resource) when {{ context.now < 0 }};"#
     );
-    assert_eq!(decide(&only(&fine), &dana(), "dev", &select()).verdict, Verdict::Allow);
+    assert_eq!(decide(&without_pack(&fine), &dana(), "dev", &select()).verdict, Verdict::Allow);
     // Cedar itself skips the failing `forbid` and allows; C5 does not.
     for effect in ["forbid", "permit"] {
         let text = format!(
             r#"{ALL} @id("odd") {effect} (principal, action, resource) when {{ {OVERFLOW} }};"#
         );
-        let p = only(&text);
+        let p = without_pack(&text);
         let decision = decide(&p, &dana(), "dev", &select());
         assert_eq!(decision.verdict.as_str(), "deny", "{effect}");
-        assert_eq!(rules(&decision), ["closed.error", "odd"], "{effect}");
+        assert_eq!(rule_ids(&decision), ["closed.error", "odd"], "{effect}");
         assert_eq!(connect(&p, &dana(), "dev").verdict.as_str(), "deny", "{effect}");
         let database = database("dev");
         let ada = actor("user:ada", &["admins"]);
@@ -48,17 +48,17 @@ fn a_rule_that_fails_to_evaluate_refuses() {
             is_protected: database.environment.as_str().starts_with("prod"),
             epoch: Epoch(1),
         };
-        let masks = p.masks(&subject, &request(), &sensitive());
+        let masks = p.masks(&subject, &request(), &sensitive_columns());
         assert!(masks.is_err_and(|d| d.reason.contains("could not be evaluated")), "{effect}");
     }
 }
 
 #[test]
-fn a_failing_hold_rule_refuses_too() {
+fn a_hold_rule_that_fails_to_evaluate_denies_the_statement() {
     let text = format!(
         r#"{ALL} @id("odd") @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource) when {{ {OVERFLOW} }};"#
     );
-    assert_eq!(decide(&only(&text), &dana(), "dev", &select()).verdict.as_str(), "deny");
+    assert_eq!(decide(&without_pack(&text), &dana(), "dev", &select()).verdict.as_str(), "deny");
 }
 
 #[test]
@@ -66,13 +66,14 @@ fn a_failing_rule_of_another_action_does_not_matter() {
     let text = format!(
         r#"{ALL} @id("odd") forbid (principal, action == Action::"Export", resource) when {{ {OVERFLOW} }};"#
     );
-    assert_eq!(decide(&only(&text), &dana(), "dev", &select()).verdict, Verdict::Allow);
+    assert_eq!(decide(&without_pack(&text), &dana(), "dev", &select()).verdict, Verdict::Allow);
 }
 
 #[test]
 fn everyone_in_the_chain_must_be_permitted() {
-    let p =
-        only(r#"permit (principal, action, resource) when { principal.groups.contains("ok") };"#);
+    let p = without_pack(
+        r#"permit (principal, action, resource) when { principal.groups.contains("ok") };"#,
+    );
     let deep = |groups: [&'static [&'static str]; 3]| {
         agent(groups[0], &[("agent:outer", groups[1]), ("user:dana", groups[2])])
     };
@@ -84,8 +85,8 @@ fn everyone_in_the_chain_must_be_permitted() {
 }
 
 #[test]
-fn a_hold_for_anyone_in_the_chain_holds() {
-    let p = only(&format!(
+fn a_hold_rule_for_a_user_also_holds_their_agents_statements() {
+    let p = without_pack(&format!(
         r#"{ALL} @id("h") @approvers("leads") @quorum("2") @expires("2h") @reason("second pair of eyes")
         forbid (principal == User::"dana", action == Action::"WithoutApproval", resource);"#
     ));
@@ -101,7 +102,8 @@ fn a_hold_for_anyone_in_the_chain_holds() {
 fn one_rule_with_step_up_is_enough_to_require_it() {
     let step_up = |first: &str, second: &str| {
         let hold = r#"@approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource);"#;
-        let policies = only(&format!(r#"{ALL} @id("a") {first} {hold} @id("b") {second} {hold}"#));
+        let policies =
+            without_pack(&format!(r#"{ALL} @id("a") {first} {hold} @id("b") {second} {hold}"#));
         matches!(decide(&policies, &dana(), "dev", &select()).verdict, Verdict::Hold(terms) if terms.step_up)
     };
     assert_eq!(
@@ -119,13 +121,15 @@ fn holds_combine_to_the_strictest_or_to_a_sequence() {
         )
     };
     let both = format!("{ALL}{}{}", hold("a", "dba, leads", 1, "5m"), hold("b", "leads", 3, "90s"));
-    let Verdict::Hold(terms) = decide(&only(&both), &dana(), "dev", &select()).verdict else {
+    let Verdict::Hold(terms) = decide(&without_pack(&both), &dana(), "dev", &select()).verdict
+    else {
         panic!("not held")
     };
     assert_eq!(terms.approvers, vec!["leads".parse().expect("a group")]);
     assert_eq!((terms.quorum, terms.expires), (3, DurationMs::from_seconds(90)));
     let apart = format!("{ALL}{}{}", hold("a", "dba", 1, "5m"), hold("b", "leads", 1, "5m"));
-    let Verdict::Hold(terms) = decide(&only(&apart), &dana(), "dev", &select()).verdict else {
+    let Verdict::Hold(terms) = decide(&without_pack(&apart), &dana(), "dev", &select()).verdict
+    else {
         panic!("not held")
     };
     assert_eq!(writ_model::ApprovalStep::describe_all(&terms.steps()), "dba, then leads");
@@ -142,11 +146,11 @@ fn a_forbid_wins_over_a_hold() {
     assert_eq!(decision.verdict.as_str(), "deny");
     assert_eq!(reason(&decision), "release freeze");
     assert_eq!(next_step(&decision), "wait until Monday");
-    assert!(rules(&decision).contains(&"site.freeze"));
+    assert!(rule_ids(&decision).contains(&"site.freeze"));
 }
 
 #[test]
-fn policy_can_open_an_opaque_statement_by_name() {
+fn policy_can_permit_an_opaque_statement_by_function_name() {
     let p = with_pack(
         r#"@id("site.report") permit (principal, action == Action::"RunOpaque", resource)
         when { ["untrusted_function"].containsAll(context.opaque) && ["public.report"].containsAll(context.opaqueDetails) };"#,
@@ -158,7 +162,10 @@ fn policy_can_open_an_opaque_statement_by_name() {
     };
     let opened = decide(&p, &dana(), "prod", &with("public.report"));
     assert_eq!(opened.verdict, Verdict::Allow);
-    assert!(opened.strict && rules(&opened).contains(&"site.report"), "opened and recorded (E2)");
+    assert!(
+        opened.strict && rule_ids(&opened).contains(&"site.report"),
+        "opened and recorded (E2)"
+    );
     assert_eq!(decide(&p, &dana(), "prod", &with("public.leak")).verdict.as_str(), "deny");
 }
 
@@ -167,7 +174,7 @@ fn rules_can_name_tables_columns_and_tags() {
     let p = with_pack(
         r#"@id("site.table") forbid (principal, action == Action::"Read", resource == Table::"shop/public/customers");"#,
     );
-    assert_eq!(rules(&decide(&p, &dana(), "prod", &select())).last(), Some(&"site.table"));
+    assert_eq!(rule_ids(&decide(&p, &dana(), "prod", &select())).last(), Some(&"site.table"));
     let p = with_pack(
         r#"@id("site.tag") forbid (principal, action == Action::"Export", resource) when { context.tags.contains("pii.email") };"#,
     );
@@ -185,24 +192,27 @@ fn rules_can_name_networks_tags_of_databases_and_environments() {
         @id("site.tier") forbid (principal, action == Action::"Connect", resource)
         when { resource.hasTag("tier") && resource.getTag("tier") == "1" && context.environment == "staging" };"#,
     );
-    assert_eq!(rules(&connect(&p, &dana(), "prod")), ["site.net"]);
-    assert_eq!(rules(&connect(&p, &dana(), "staging")), ["site.tier"]);
+    assert_eq!(rule_ids(&connect(&p, &dana(), "prod")), ["site.net"]);
+    assert_eq!(rule_ids(&connect(&p, &dana(), "staging")), ["site.tier"]);
     assert_eq!(connect(&p, &dana(), "dev").verdict, Verdict::Allow);
 }
 
 #[test]
-fn unmasking_by_tag_and_by_column() {
+fn rules_can_unmask_by_tag_table_or_column() {
     let by_tag = with_pack(
         r#"permit (principal in Group::"developers", action == Action::"Unmasked", resource) when { resource.tag == "pii.email" };"#,
     );
-    assert_eq!(masked(&by_tag, &dana()).into_iter().collect::<Vec<_>>(), ["customers.ssn Redact"]);
+    assert_eq!(
+        masked_columns(&by_tag, &dana()).into_iter().collect::<Vec<_>>(),
+        ["customers.ssn Redact"]
+    );
     // Two columns of one tag with different answers: a question per tag would get one of them wrong.
     for scope in [
         r#"permit (principal, action == Action::"Unmasked", resource in Table::"shop/public/orders");"#,
         r#"permit (principal, action == Action::"Unmasked", resource) when { resource.name == "ship_email" };"#,
         r#"permit (principal, action in [Action::"Unmasked"], resource) when { resource in Table::"shop/public/orders" };"#,
     ] {
-        let found = masked(&with_pack(scope), &dana());
+        let found = masked_columns(&with_pack(scope), &dana());
         let expected = ["customers.email Redact", "customers.ssn Redact"];
         assert_eq!(found.into_iter().collect::<Vec<_>>(), expected, "{scope}");
     }
@@ -221,7 +231,7 @@ fn matching_is_permitted_by_tag_for_everyone_in_the_chain() {
         };
         (may("ssn"), may("email"))
     };
-    assert_eq!(matched(&pack(), &dana()), (false, false));
+    assert_eq!(matched(&default_policies(), &dana()), (false, false));
     let people = with_pack(
         r#"permit (principal is User, action == Action::"Match", resource) when { resource.tag == "pii.national_id" };"#,
     );
@@ -272,26 +282,26 @@ fn the_strongest_mask_of_the_chain_wins() {
     let p = with_pack(
         r#"@mask("null") forbid (principal is Agent, action == Action::"Unmasked", resource) when { resource.tag like "pii.n*" };"#,
     );
-    assert!(masked(&p, &dana()).contains("customers.ssn Redact"));
-    assert!(masked(&p, &danas_agent()).contains("customers.ssn Null"));
-    assert!(masked(&p, &danas_agent()).contains("customers.email Redact"));
+    assert!(masked_columns(&p, &dana()).contains("customers.ssn Redact"));
+    assert!(masked_columns(&p, &danas_agent()).contains("customers.ssn Null"));
+    assert!(masked_columns(&p, &danas_agent()).contains("customers.email Redact"));
 }
 
 #[test]
-fn rules_that_look_at_the_time_are_known() {
-    assert!(!pack().looks_at_time());
+fn time_dependent_rules_are_detected() {
+    assert!(!default_policies().depends_on_time());
     for timed in [
         r#"forbid (principal, action == Action::"Read", resource) when { context.hour > 20 };"#,
         r#"forbid (principal, action == Action::"Read", resource) when { context["weekday"] == 7 };"#,
         r#"forbid (principal, action == Action::"Read", resource) unless { context . now < 5 };"#,
     ] {
-        assert!(with_pack(timed).looks_at_time(), "{timed}");
+        assert!(with_pack(timed).depends_on_time(), "{timed}");
     }
 }
 
 #[test]
 fn a_rule_can_ask_for_strict_audit() {
-    assert!(!decide(&pack(), &dana(), "prod", &select()).strict, "control");
+    assert!(!decide(&default_policies(), &dana(), "prod", &select()).strict, "control");
     let p = with_pack(
         r#"@audit("strict") permit (principal, action == Action::"Read", resource == Table::"shop/public/customers");"#,
     );
@@ -299,12 +309,12 @@ fn a_rule_can_ask_for_strict_audit() {
 }
 
 #[test]
-fn a_view_reads_with_the_rights_of_its_maker() {
+fn tables_read_through_a_view_need_no_permit_but_forbids_still_apply() {
     let reporting = r#"permit (principal, action, resource) when { resource is Database || resource in Schema::"shop/reporting" };"#;
     let below = writ_model::RelationUse { through_view: true, ..customers() };
     let view = relation("reporting", "revenue", &["total"]);
     let decided = |rules: &str, reads: &[writ_model::RelationUse], kind: K| {
-        decide(&only(rules), &dana(), "dev", &facts(&[kind], reads, &[])).verdict.as_str()
+        decide(&without_pack(rules), &dana(), "dev", &facts(&[kind], reads, &[])).verdict.as_str()
     };
     for kind in [K::Select, K::CopyOut] {
         assert_eq!(decided(reporting, &[view.clone(), below.clone()], kind), "allow");

@@ -277,7 +277,7 @@ impl StatementEvaluator {
 
     /// Refuses a statement because the masks could not be evaluated (C5).
     fn without_masks(&self, text: &[u8], denial: Denial) -> PostgresDecision {
-        let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
+        let decision = writ_decision::builtin_denial("masks", denial, self.state.config.epoch);
         self.plain_decision(
             text,
             DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),

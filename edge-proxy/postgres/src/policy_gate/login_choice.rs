@@ -121,6 +121,6 @@ impl StatementEvaluator {
                     && question.evaluate_policy(facts).verdict != Verdict::Allow)
         };
         let denial = denial.filter(|_| !moves())?;
-        Some(writ_decision::refusal(ROLE_RULE, denial, self.state.config.epoch))
+        Some(writ_decision::builtin_denial(ROLE_RULE, denial, self.state.config.epoch))
     }
 }

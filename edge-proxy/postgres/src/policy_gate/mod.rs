@@ -69,7 +69,8 @@ const DECISION_AGE: i64 = 10_000_000;
 fn period(state: &DatabaseState, now: Timestamp) -> i64 {
     let policies = &state.policies;
     // Row estimates change with the data.
-    let passes = policies.looks_at_time() || policies.counts_usage() || policies.wants_estimates();
+    let passes =
+        policies.depends_on_time() || policies.counts_usage() || policies.wants_estimates();
     if passes { now.0.div_euclid(DECISION_AGE) } else { 0 }
 }
 
@@ -394,7 +395,7 @@ impl Gate for PolicyGate {
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision =
-            writ_decision::refusal("protocol", denial, self.evaluator.state.config.epoch);
+            writ_decision::builtin_denial("protocol", denial, self.evaluator.state.config.epoch);
         let facts = opaque_facts(OpaqueReason::Limit(what.to_owned()));
         Arc::new(
             self.evaluator.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)),

@@ -28,7 +28,7 @@ pub(super) fn encoded(
     let usage = policies.counts_usage().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
         facts,
-        at: policies.looks_at_time().then_some(context.now),
+        at: policies.depends_on_time().then_some(context.now),
         rows_expected: context.rows_expected,
         rows_undone: context.rows_undone,
         rows_last_hour: usage.map(|usage| usage.rows),

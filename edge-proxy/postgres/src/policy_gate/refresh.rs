@@ -73,7 +73,7 @@ impl PolicyGate {
         }
         let period = period(&state, now);
         self.changes.has_access_changed |= (period != self.evaluator.period
-            && state.policies.looks_at_time())
+            && state.policies.depends_on_time())
             || state.config.policies != self.evaluator.state.config.policies
             || !configured_overrides(&state).eq(configured_overrides(&self.evaluator.state));
         // E5: never go back to an older epoch.

@@ -95,7 +95,7 @@ impl StatementEvaluator {
 
     fn stale_refusal(&self, rule: &str, reason: &str, next_step: &str) -> Decision {
         let denial = Denial { reason: reason.to_owned(), next_step: next_step.to_owned() };
-        writ_decision::refusal(rule, denial, self.state.config.epoch)
+        writ_decision::builtin_denial(rule, denial, self.state.config.epoch)
     }
 }
 

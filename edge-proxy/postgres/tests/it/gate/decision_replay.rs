@@ -6,7 +6,9 @@ use writ_audit::{
     RecordBody, RecordHeader, RecordedFacts, SessionProfile, StatementEffect, encode_facts,
     encode_intent,
 };
-use writ_decision::{PolicyContext, SessionRules, connect, masks_for_principal, role_of};
+use writ_decision::{
+    PolicyContext, SessionRules, authorize_connection, mapped_role, masks_for_principal,
+};
 use writ_edge_postgres::PostgresDecision;
 use writ_edge_testkit::gates::*;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
@@ -83,8 +85,8 @@ fn again(
         rows_expected: inputs.rows_expected,
         rows_undone: inputs.rows_undone,
     };
-    let limits = connect(&state.policies, &subject, &context).expect("may connect");
-    let role = role_of(&state.database, &actor, None).expect("a role, or none");
+    let limits = authorize_connection(&state.policies, &subject, &context).expect("may connect");
+    let role = mapped_role(&state.database, &actor, None).expect("a role, or none");
     let session = SessionRules {
         limits: &limits,
         read_only: limits.read_only,

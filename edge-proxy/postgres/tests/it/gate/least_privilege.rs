@@ -2,7 +2,7 @@
 //! where a hold is lifted.
 
 use writ_audit::record::DecisionKind;
-use writ_decision::role_of;
+use writ_decision::mapped_role;
 use writ_decision::simulation::sample_delegation;
 use writ_edge_testkit::gates::*;
 use writ_model::SessionChannel;
@@ -134,7 +134,9 @@ fn a_delegation_has_the_role_of_its_person() {
     let delegation = sample_delegation(&agent, SessionChannel::Postgres);
     let role = |rules: &[&str], delegation| {
         let roles = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
-        role_of(&Database { roles, ..state.database.clone() }, &agent, delegation).ok().flatten()
+        mapped_role(&Database { roles, ..state.database.clone() }, &agent, delegation)
+            .ok()
+            .flatten()
     };
     let both = ["agent:copilot=strong", "user:dana=weak"];
     assert_eq!(role(&both, delegation.as_ref()).as_deref(), Some("weak"));

@@ -56,7 +56,7 @@ fn catalog() -> CatalogSnapshot {
 
 fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<String> {
     let policies = Policies::compile(&with_default_pack(&state.policies)).expect("valid");
-    let (context, mut all) = (RequestContext::at(Timestamp(0)), Vec::new());
+    let (context, mut all) = (RequestContext::at_time(Timestamp(0)), Vec::new());
     for entry in state.databases.values() {
         let is_protected =
             state.environments.get(&entry.environment).is_none_or(|it| it.is_protected());
