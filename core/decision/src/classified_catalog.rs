@@ -110,7 +110,7 @@ pub fn masks_for_principal(
     if masks.hides_data()
         && !policies.masks(subject, context, &server_activity_columns())?.is_empty()
     {
-        writ_sql::hide_work(catalog, &mut masks);
+        writ_sql::mask_server_activity(catalog, &mut masks);
     }
     Ok(masks)
 }

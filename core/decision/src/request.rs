@@ -157,27 +157,27 @@ impl DecisionRequest<'_> {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
         facts.opaque.extend(analysis.stored_code());
-        facts.opaque.extend(analysis.oracles(catalog, masks));
+        facts.opaque.extend(analysis.mask_oracles(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
         unverified_calls::make_reasons_approvable(self, text, &mut facts);
-        let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
+        let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, written_back) = match rewrite {
             Ok(found) => {
-                facts.opaque.extend(found.defined_over);
+                facts.opaque.extend(found.masked_definitions);
                 (masking.is_precaution, masking.costs_disabled) =
-                    (found.is_precaution, found.lost_costs);
+                    (found.is_precaution, found.costs_disabled);
                 if let Some(wrong) =
-                    mask_computations::first_forbidden_column(&found.computed_on, masks)
+                    mask_computations::first_forbidden_column(&found.mask_computations, masks)
                 {
                     return mask_computations::computation_denial(self, facts, wrong);
                 }
-                let columns = found.computed_on.into_iter().map(|it| it.column);
+                let columns = found.mask_computations.into_iter().map(|it| it.column);
                 masking.computed_on =
                     Some(columns.collect::<Arc<[_]>>()).filter(|it| !it.is_empty());
                 match found.rewrite {
                     Rewrite::Unchanged => (None, Vec::new()),
-                    Rewrite::Text(text) => (Some(text), found.written_back),
+                    Rewrite::Text(text) => (Some(text), found.write_backs),
                 }
             }
             Err(reason) => {
@@ -205,13 +205,13 @@ impl DecisionRequest<'_> {
             |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
         let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
         let qualified = rewritten.is_none().then(|| {
-            let qualified = analysis.qualified(text);
+            let qualified = analysis.qualified_sql(text);
             escaped(qualified.as_deref().unwrap_or(text)).or(qualified)
         });
         DecisionOutcome {
-            may_leak_via_constraint: !analysis.constraints_asked(catalog, masks).is_empty(),
-            guess_count: analysis.values_tried(catalog, masks).unwrap_or(1),
-            frees_keys: analysis.tells_of_masked_keys(catalog, masks),
+            may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
+            guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
+            frees_keys: analysis.leaks_masked_keys(catalog, masks),
             facts,
             decision,
             sqlstate,

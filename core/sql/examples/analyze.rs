@@ -102,7 +102,7 @@ fn masks() -> ColumnMasks {
     masks
 }
 
-fn median(rounds: usize, mut work: impl FnMut()) -> Duration {
+fn median_duration(rounds: usize, mut work: impl FnMut()) -> Duration {
     let mut times: Vec<Duration> = (0..rounds)
         .map(|_| {
             let start = Instant::now();
@@ -120,20 +120,21 @@ fn micros(time: Duration) -> f64 {
 
 /// Returns the median time to parse `text`, and to parse and analyze it, in microseconds.
 fn measure(rounds: usize, text: &str, catalog: &Catalog, names: &NameContext) -> (f64, f64) {
-    let tree = median(rounds, || drop(black_box(writ_sql_tree::parse(black_box(text)))));
-    let facts = median(rounds, || drop(black_box(analyze(black_box(text), catalog, names))));
+    let tree = median_duration(rounds, || drop(black_box(writ_sql_tree::parse(black_box(text)))));
+    let facts =
+        median_duration(rounds, || drop(black_box(analyze(black_box(text), catalog, names))));
     (micros(tree), micros(facts))
 }
 
 fn main() {
     let only = std::env::args().nth(1);
     match only.as_deref().map(Path::new).filter(|path| path.is_dir()) {
-        Some(directory) => texts_of(directory),
-        None => own_texts(only.as_deref()),
+        Some(directory) => bench_directory(directory),
+        None => bench_builtin_queries(only.as_deref()),
     }
 }
 
-fn own_texts(only: Option<&str>) {
+fn bench_builtin_queries(only: Option<&str>) {
     let (catalog, names) = (catalog(), NameContext::default());
     println!(
         "{:<12} {:>6} {:>10} {:>10} {:>12}",
@@ -146,13 +147,13 @@ fn own_texts(only: Option<&str>) {
         let (tree, facts) = measure(ROUNDS, text, &catalog, &names);
         let (analysis, masks) = (analyze(text, &catalog, &names), masks());
         let rewrite =
-            median(ROUNDS, || drop(black_box(analysis.rewrite(&catalog, &names, &masks))));
+            median_duration(ROUNDS, || drop(black_box(analysis.rewrite(&catalog, &names, &masks))));
         let rewrite = micros(rewrite);
         println!("{name:<12} {:>6} {tree:>10.2} {facts:>10.2} {rewrite:>12.2}", text.len());
     }
 }
 
-fn texts_of(directory: &Path) {
+fn bench_directory(directory: &Path) {
     let read = |path: &Path| std::fs::read_to_string(path).expect("a file");
     let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for line in read(&directory.join("columns.tsv")).lines() {

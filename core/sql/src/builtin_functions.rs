@@ -61,7 +61,7 @@ const CARRYING: &[&str] =
     &["pg_notify", "set_config", "setval", "pg_sleep", "pg_sleep_for", "pg_sleep_until"];
 
 /// Returns true if other sessions can observe the arguments of this built-in function.
-pub(crate) fn carries_away(name: &str) -> bool {
+pub(crate) fn exposes_arguments(name: &str) -> bool {
     CARRYING.contains(&name) || name.contains("advisory")
 }
 
@@ -173,20 +173,20 @@ const KEEPS_LITTLE: &[&str] = &[
 /// Such a function may implement an operator, a cast or an aggregate, where its arguments are not
 /// visible. Functions that read a setting or take a lock do not qualify, because they are judged by
 /// their arguments.
-pub(crate) fn is_plain(function: &Function) -> bool {
+pub(crate) fn only_computes_or_reads(function: &Function) -> bool {
     let name = function.name.as_str();
     let changes = function.volatility == Volatility::Volatile
         && !KEEPS_LITTLE.contains(&name)
         && !name.starts_with("RI_FKey_");
     !changes
         && !matches!(name, "set_config" | "current_setting")
-        && !is_dynamic(name)
+        && !runs_dynamic_sql(name)
         && !is_untrusted(name)
-        && !tells_of_work(name)
+        && !reports_server_activity(name)
 }
 
 /// Returns true if a function runs a string as SQL.
-pub(crate) fn is_dynamic(name: &str) -> bool {
+pub(crate) fn runs_dynamic_sql(name: &str) -> bool {
     DYNAMIC.contains(&name)
 }
 
@@ -196,19 +196,20 @@ pub(crate) fn is_comment(line: &str) -> bool {
 }
 
 /// The words of a list, without its comments.
-pub(crate) fn words(list: &'static str) -> impl Iterator<Item = &'static str> {
+pub(crate) fn list_entries(list: &'static str) -> impl Iterator<Item = &'static str> {
     list.lines().filter(|line| !is_comment(line)).flat_map(str::split_whitespace)
 }
 
 /// The lists are long, and a bulk INSERT may call something in every row.
-static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(HARMLESS).collect());
-static OF_WORK_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(OF_WORK).collect());
+static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| list_entries(HARMLESS).collect());
+static OF_WORK_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| list_entries(OF_WORK).collect());
 static OF_WORK_BEGINNINGS: LazyLock<Vec<&str>> =
-    LazyLock::new(|| words(OF_WORK).filter_map(|name| name.strip_suffix('*')).collect());
+    LazyLock::new(|| list_entries(OF_WORK).filter_map(|name| name.strip_suffix('*')).collect());
 
 /// Returns true if a stored expression may call the built-in functions of this name without an approval.
 pub(crate) fn is_storable(name: &str) -> bool {
-    words(STORABLE).any(|word| word == name)
+    list_entries(STORABLE).any(|word| word == name)
 }
 
 fn is_harmless(name: &str) -> bool {
@@ -216,7 +217,7 @@ fn is_harmless(name: &str) -> bool {
 }
 
 /// Returns true if a function reports WAL, positions, buffers, statistics or counters.
-fn tells_of_work(name: &str) -> bool {
+fn reports_server_activity(name: &str) -> bool {
     !is_harmless(name)
         && (OF_WORK_NAMES.contains(name)
             || OF_WORK_BEGINNINGS.iter().any(|beginning| name.starts_with(beginning)))
@@ -235,8 +236,8 @@ pub(crate) enum FunctionDisclosure {
 
 /// Returns what the built-in functions called `name` can reveal. If the snapshot has no functions,
 /// volatility is unknown, and an unlisted function is assumed to reveal nothing.
-pub(crate) fn tells(catalog: CatalogOverlay<'_>, name: &str) -> FunctionDisclosure {
-    if tells_of_work(name) {
+pub(crate) fn classify_disclosure(catalog: CatalogOverlay<'_>, name: &str) -> FunctionDisclosure {
+    if reports_server_activity(name) {
         return FunctionDisclosure::Work;
     }
     let is_own = |f: &&Function| is_system_schema(&f.schema) && f.oid < FIRST_USER_OID;

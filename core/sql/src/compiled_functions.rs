@@ -34,7 +34,7 @@ static BY_EXTENSION: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(||
 });
 
 /// Returns true if a C function only computes.
-pub(crate) fn computes(function: &Function, body: &FunctionBody) -> bool {
+pub(crate) fn is_pure_computation(function: &Function, body: &FunctionBody) -> bool {
     let names = body.extension.as_deref().and_then(|extension| BY_EXTENSION.get(extension));
     let is_known =
         names.is_some_and(|names| names.contains(ALL) || names.contains(function.name.as_str()));
@@ -43,8 +43,9 @@ pub(crate) fn computes(function: &Function, body: &FunctionBody) -> bool {
 
 /// Returns the extension functions that run a string as SQL, as `schema.name`, and that function
 /// `oid` of the same extension is known to call only with its own fixed strings.
-pub(crate) fn given_expressions(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
-    let extension = |oid: u32| catalog.body(oid).and_then(|body| body.extension.as_deref());
+pub(crate) fn trusted_dynamic_callees(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
+    let extension =
+        |oid: u32| catalog.function_body(oid).and_then(|body| body.extension.as_deref());
     let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };
     let (caller, called) = MAP_ALGEBRA;
     if extension(oid) != Some("postgis_raster") || function.name != caller {

@@ -35,34 +35,34 @@ use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
-pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
+pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope};
 pub use lineage::assignments::column_assignments;
 pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
 pub use masking::mask_write_back::{MASK_NOT_OMITTED, MASKS_AS_DATA};
-pub use names::search_path::{DefaultSearchPath, NameContext, schemas_of};
+pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
-pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
+pub use resolve::dependencies::{CatalogDependencies, find_dependencies, named_relations};
 pub use resolve::qualify::position_before_qualifying;
-pub use routines::deferred_calls::code_may_run;
+pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_text;
 pub use routines::trigger_writes::trigger_writes;
-pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
-pub use sql_text::ascii::in_ascii;
+pub use side_channels::{WORK_COLUMN, WORK_TAG, mask_server_activity, unclassified_builtins};
+pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::with_escape_strings;
 pub use sql_text::given_values::{GivenValue, given_values};
 pub use sql_text::literal_settings::{literal_settings, may_depend_on_date_order};
-pub use sql_text::normalize::{NormalizedStatement, may_return_rows, written};
-pub use sql_text::redact::{VALUE, without_values};
+pub use sql_text::normalize::{NormalizedStatement, may_return_rows, normalize_statements};
+pub use sql_text::redact::{VALUE, redact_literals};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::template::{
     check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
 };
-pub use sql_text::transaction_history::{RecordedQuery, uncommitted};
-pub use statements::settings::may_begin_with;
+pub use sql_text::transaction_history::{RecordedQuery, uncommitted_queries};
+pub use statements::settings::is_startup_setting_allowed;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};
 use writ_model::facts::SessionEffect;
@@ -84,17 +84,17 @@ pub struct Analysis {
     text: String,
     facts: StatementFacts,
     /// True if a statement of the query string defines something that a later one may use.
-    defines_for_itself: bool,
+    has_own_definitions: bool,
     /// True if the query string reads a setting whose name is a parameter.
-    asks_settings: bool,
+    reads_bound_setting: bool,
     /// The functions that policy may permit by name, with their reads.
     code_reads: Vec<(String, StatementFacts)>,
     /// The number of rows that INSERTs propose, and their ON CONFLICT clauses.
-    offered: ProposedRows,
+    proposed: ProposedRows,
     /// True if similar rows of a bulk INSERT were removed from `text`.
     is_shortened: bool,
     /// The schema qualifiers to insert into `text`.
-    qualified: analyzer::state::SchemaQualifiers,
+    qualifiers: analyzer::state::SchemaQualifiers,
 }
 
 /// The SQL to run for a client's query string.
@@ -113,22 +113,22 @@ pub struct RewriteOutcome {
     /// The SQL to run.
     pub rewrite: Rewrite,
     /// The assigned values that may be masks which the client is writing back.
-    pub written_back: Vec<MaskWriteBack>,
+    pub write_backs: Vec<MaskWriteBack>,
     /// The definitions over masked columns. Policy must decide each of them before the SQL may run.
-    pub defined_over: BTreeSet<OpaqueReason>,
+    pub masked_definitions: BTreeSet<OpaqueReason>,
     /// True if the statement names a relation with masked columns but uses none of them, and was
     /// rewritten only as a precaution.
     pub is_precaution: bool,
     /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
-    pub computed_on: Vec<MaskComputation>,
+    pub mask_computations: Vec<MaskComputation>,
     /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
-    pub lost_costs: bool,
+    pub costs_disabled: bool,
 }
 
 /// Returns true if an error that quotes a row of this relation would reveal a masked value.
 #[must_use]
 pub fn rows_are_masked(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
-    mask_sql::mask::rows_are(catalog, masks, schema, name)
+    mask_sql::mask::rows_are_masked(catalog, masks, schema, name)
 }
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
@@ -138,7 +138,7 @@ pub fn masks_of(
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> BTreeMap<String, ColumnMask> {
-    mask_sql::mask::of(catalog.into(), masks, relation, false)
+    mask_sql::mask::for_relation(catalog.into(), masks, relation, false)
 }
 
 /// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
@@ -152,8 +152,8 @@ pub fn readable_columns(
     let is_closed = || {
         let names = NameContext::default();
         let walk = Analyzer::new(catalog.into(), &names, None);
-        walk.resolver.view_reaches(relation, masks, &walk.code)
-            && walk.resolver.closed_store(relation, masks, &walk.code)
+        walk.resolver.view_exposes_masked(relation, masks, &walk.code)
+            && walk.resolver.must_refuse_matview(relation, masks, &walk.code)
     };
     if relation.definition.is_some()
         && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
@@ -168,7 +168,7 @@ pub fn readable_columns(
     let system = masking::system_columns::SHOWN
         .into_iter()
         .chain(of_changes)
-        .filter(|_| mask_sql::mask::has_places(relation));
+        .filter(|_| mask_sql::mask::may_show_system_columns(relation));
     open.chain(system).map(str::to_owned).collect()
 }
 
@@ -177,11 +177,12 @@ pub fn readable_columns(
 #[must_use]
 pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
     if names.standard_conforming_strings
-        && let Some(short) = sql_text::bulk_values::without_repeats(text)
+        && let Some(short) = sql_text::bulk_values::remove_similar_rows(text)
     {
         return Analysis { is_shortened: true, ..analyze(&short, catalog, names) };
     }
-    let found = syntax_tree::parse::with_stack(text, 0, || facts_of(text, catalog, names));
+    let found =
+        syntax_tree::parse::with_enough_stack(text, 0, || collect_facts(text, catalog, names));
     let (facts, more) = found.unwrap_or_else(|why| {
         let facts = StatementFacts {
             kinds: [StatementKind::Unknown].into(),
@@ -198,31 +199,37 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
         };
         (facts, AnalysisExtras::default())
     });
-    let AnalysisExtras { defines_for_itself, asks_settings, code_reads, offered, qualified } = more;
+    let AnalysisExtras {
+        has_own_definitions: defines_for_itself,
+        reads_bound_setting: asks_settings,
+        code_reads,
+        proposed: offered,
+        qualifiers: qualified,
+    } = more;
     Analysis {
         text: text.to_owned(),
         facts,
-        defines_for_itself,
-        asks_settings,
+        has_own_definitions: defines_for_itself,
+        reads_bound_setting: asks_settings,
         code_reads,
-        offered,
+        proposed: offered,
         is_shortened: false,
-        qualified,
+        qualifiers: qualified,
     }
 }
 
 /// The results of the analysis besides the facts. See [`Analysis`].
 #[derive(Default)]
 struct AnalysisExtras {
-    defines_for_itself: bool,
-    asks_settings: bool,
+    has_own_definitions: bool,
+    reads_bound_setting: bool,
     code_reads: Vec<(String, StatementFacts)>,
-    offered: ProposedRows,
-    qualified: analyzer::state::SchemaQualifiers,
+    proposed: ProposedRows,
+    qualifiers: analyzer::state::SchemaQualifiers,
 }
 
 /// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
-fn facts_of(
+fn collect_facts(
     text: &str,
     catalog: &Catalog,
     names: &NameContext,
@@ -235,60 +242,64 @@ fn facts_of(
     let mut tree = syntax_tree::parse::parse(text)?;
     let changes = RelationChangeList::default();
     let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
-    let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.collector.facts);
-    let destroys_existing = walk_all(&mut walk, &mut tree);
-    ddl::new_relations::conclude(
+    let counted =
+        statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
+    let destroys_existing = analyze_statements(&mut walk, &mut tree);
+    ddl::new_relations::finalize_ddl_facts(
         &walk.script,
         destroys_existing,
         &walk.resolver,
         &mut walk.collector,
     );
     ddl::temporary_relations::correct_schemas(&walk.script, &mut walk.collector);
-    let rebound =
-        routines::named_relations::code_that_names(catalog, &walk.script.made.changed_names);
+    let rebound = routines::named_relations::code_naming_relations(
+        catalog,
+        &walk.script.created.changed_names,
+    );
     walk.collector.facts.defined.code.extend(rebound);
-    let qualified = std::mem::take(&mut walk.resolver.qualified).places(text, &tree);
-    let qualified = qualified.map_err(|reason| walk.collector.opaque(reason)).unwrap_or_default();
-    routines::skipped_calls::refuse(&walk.code, tree, &mut walk.collector);
+    let qualified = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
+    let qualified =
+        qualified.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
+    routines::skipped_calls::refuse_if_any(&walk.code, tree, &mut walk.collector);
     let more = AnalysisExtras {
-        defines_for_itself: walk.script.has_defined(&walk.resolver),
-        asks_settings: walk.collector.asks_settings,
+        has_own_definitions: walk.script.has_earlier_ddl(&walk.resolver),
+        reads_bound_setting: walk.collector.reads_bound_setting,
         code_reads: std::mem::take(&mut walk.code.code_reads),
-        offered: std::mem::take(&mut walk.collector.offered),
-        qualified,
+        proposed: std::mem::take(&mut walk.collector.proposed),
+        qualifiers: qualified,
     };
-    walk.collector.facts.uncounted_changes |= walk.collector.changes.seen() > counted;
+    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted;
     Ok((!walk.resolver.too_deep).then(|| (walk.into_facts(), more)))
 }
 
 /// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
 /// is not temporary.
-fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
+fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
     let mut destroys_existing = false;
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
-        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::keeps_code);
-        let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::keeps_relations);
+        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::preserves_code);
+        let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::drops_no_relations);
         let (is_on_new, before) = (
-            ddl::new_relations::are_targets(&walk.script, statement, &walk.resolver),
-            walk.collector.changes.alterations,
+            ddl::new_relations::targets_only_temporary(&walk.script, statement, &walk.resolver),
+            walk.collector.extents.alterations,
         );
-        walk.statement(statement);
-        destroys_existing |= !is_on_new && walk.collector.changes.alterations > before;
+        walk.analyze_statement(statement);
+        destroys_existing |= !is_on_new && walk.collector.extents.alterations > before;
         walk.script.code_changed |= !keeps_code;
-        walk.script.temporary_gone |= !keeps_relations;
+        walk.script.temp_maybe_dropped |= !keeps_relations;
         let ran_code = std::mem::take(&mut walk.code.ran_code);
         if std::mem::take(&mut walk.script.names_changing) {
             if ran_code {
                 let why = "a statement that changes name resolution also calls user-defined code";
-                walk.collector.opaque(OpaqueReason::Session(why.to_owned()));
+                walk.collector.mark_opaque(OpaqueReason::Session(why.to_owned()));
             }
             walk.script.names_changed = true;
-            walk.code.bodies.forget();
+            walk.code.bodies.clear();
         }
     }
-    walk.implicit().settle();
+    walk.implicit().record_implicit_code();
     if walk.collector.facts.statements == 0 {
         walk.collector.facts.kinds.insert(StatementKind::Empty);
     }
@@ -309,16 +320,16 @@ impl Analysis {
     /// Returns `text` with schema-qualified names, or `None` if no name lacks its schema. `text` must be
     /// the SQL that was analysed.
     #[must_use]
-    pub fn qualified(&self, text: &str) -> Option<String> {
-        if self.qualified.is_empty() {
+    pub fn qualified_sql(&self, text: &str) -> Option<String> {
+        if self.qualifiers.is_empty() {
             return None;
         }
         // Removed rows contain no names, so only the offsets after them shift.
         let same = text.bytes().zip(self.text.bytes()).take_while(|(a, b)| a == b).count();
         let moved = text.len().saturating_sub(self.text.len());
         let place = |at: usize| if at < same { at } else { at + moved };
-        let places = self.qualified.iter().map(|(at, schema)| (place(*at), schema.clone()));
-        Some(resolve::qualify::written(text, &places.collect()))
+        let places = self.qualifiers.iter().map(|(at, schema)| (place(*at), schema.clone()));
+        Some(resolve::qualify::insert_qualifiers(text, &places.collect()))
     }
 
     /// Returns the column lineage of the query string. No decision depends on it, so it is computed
@@ -326,30 +337,39 @@ impl Analysis {
     #[must_use]
     pub fn lineage(&self, catalog: &Catalog, names: &NameContext) -> Lineage {
         let unknown = || Lineage { partial: true, ..Lineage::default() };
-        if self.defines_for_itself {
+        if self.has_own_definitions {
             // The snapshot does not have the new definitions.
             return unknown();
         }
-        let of_tree =
-            || Ok(Some(lineage::of(&syntax_tree::parse::parse(&self.text)?, catalog, names)));
-        syntax_tree::parse::with_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
+        let of_tree = || {
+            Ok(Some(lineage::trace_statements(
+                &syntax_tree::parse::parse(&self.text)?,
+                catalog,
+                names,
+            )))
+        };
+        syntax_tree::parse::with_enough_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
     }
 
     /// Returns true if the facts show a read of a masked column. Anything unknown is in `opaque`,
     /// for policy to decide.
     #[must_use]
     pub fn touches_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        !masks.is_empty() && mask_sql::mask::touched(catalog.into(), masks, &self.facts)
+        !masks.is_empty() && mask_sql::mask::reads_masked_column(catalog.into(), masks, &self.facts)
     }
 
     /// Returns the refusal of a query string that renames a masked relation among other statements.
-    fn moves_among_others(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<OpaqueReason> {
+    fn masked_rename_refusal(
+        &self,
+        catalog: &Catalog,
+        masks: &ColumnMasks,
+    ) -> Option<OpaqueReason> {
         if self.facts.statements < 2 {
             return None;
         }
         self.facts.defined.moves.iter().find_map(|moved| {
             let relation = catalog.relation_by_oid(moved.oid)?;
-            let masked = mask_sql::mask::of(catalog.into(), masks, relation, false);
+            let masked = mask_sql::mask::for_relation(catalog.into(), masks, relation, false);
             // One column alone, or all with their relation.
             let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
             let loses = masked.keys().any(goes);
@@ -364,7 +384,7 @@ impl Analysis {
 
     /// Returns true if the query string reads a materialized view and involves user-defined
     /// functions. They may have read more at the last refresh than they would now.
-    fn reads_what_code_filled(&self, catalog: &Catalog) -> bool {
+    fn reads_matview_with_code(&self, catalog: &Catalog) -> bool {
         let stores = |read: &RelationUse| {
             let relation = catalog.relation_by_oid(read.oid);
             relation.is_some_and(|relation| relation.kind == RelationKind::MaterializedView)
@@ -386,19 +406,20 @@ impl Analysis {
     /// Returns `None` if the number is unknown, or if the statement reveals more than whether each
     /// value exists.
     #[must_use]
-    pub fn values_tried(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<u32> {
+    pub fn probed_value_count(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<u32> {
         use StatementKind as K;
         let has = |kinds: &[K]| kinds.iter().any(|kind| self.facts.kinds.contains(kind));
-        let silent = has(&[K::Merge, K::CopyIn]) || self.offered.finds_by_masked(catalog, masks);
+        let silent =
+            has(&[K::Merge, K::CopyIn]) || self.proposed.updates_by_masked_key(catalog, masks);
         let unbounded = has(&[K::Update, K::Delete]) && !self.facts.is_bounded();
-        self.offered.rows.filter(|_| !silent && !unbounded).map(|rows| rows.max(1))
+        self.proposed.rows.filter(|_| !silent && !unbounded).map(|rows| rows.max(1))
     }
 
     /// Returns a reason for each function that reads masked columns. Policy may permit such a
     /// function by name.
-    fn code_that_reads_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
+    fn masked_reads_by_code(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         let shows = |(_, facts): &&(String, StatementFacts)| {
-            mask_sql::mask::touched(catalog.into(), masks, facts)
+            mask_sql::mask::reads_masked_column(catalog.into(), masks, facts)
         };
         let found = self.code_reads.iter().filter(shows);
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
@@ -407,17 +428,17 @@ impl Analysis {
     /// Returns the constraints that could reveal masked values through an error or a row count, as
     /// `schema.relation.constraint`.
     #[must_use]
-    pub fn constraints_asked(&self, catalog: &Catalog, masks: &ColumnMasks) -> BTreeSet<String> {
-        masking::constraint_oracles::of(catalog, masks, &self.facts)
+    pub fn probed_constraints(&self, catalog: &Catalog, masks: &ColumnMasks) -> BTreeSet<String> {
+        masking::constraint_oracles::probed_constraints(catalog, masks, &self.facts)
     }
 
     /// Returns true if a unique constraint on masked columns leaks information even when the
     /// statement commits. Either it answers without an error, or the statement removes values whose
     /// earlier insertion was itself a probe.
     #[must_use]
-    pub fn tells_of_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.offered.answers_always(catalog, masks)
-            || masking::constraint_oracles::frees(catalog, masks, &self.facts)
+    pub fn leaks_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        self.proposed.do_nothing_leaks_masked(catalog, masks)
+            || masking::constraint_oracles::frees_masked_keys(catalog, masks, &self.facts)
     }
 
     /// Returns the code that the query string stores (E9), as reasons for policy to decide.
@@ -429,20 +450,24 @@ impl Analysis {
     /// policy to decide. No rewrite can stop a unique constraint from revealing that a value
     /// exists.
     #[must_use]
-    pub fn oracles(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
+    pub fn mask_oracles(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         // Errors are counted like the writes that they undo, and so is each row that ON CONFLICT
         // skips.
-        let counted = self.values_tried(catalog, masks).is_some();
-        let mut found = self.constraints_asked(catalog, masks);
+        let counted = self.probed_value_count(catalog, masks).is_some();
+        let mut found = self.probed_constraints(catalog, masks);
         found.retain(|_| !counted);
-        found.extend(masking::ordering_leaks::suppressed(catalog, masks, &self.facts));
+        found.extend(masking::ordering_leaks::update_suppress_triggers(
+            catalog,
+            masks,
+            &self.facts,
+        ));
         let found = found.into_iter().map(OpaqueReason::Oracle);
         let replaced = self.facts.defined.replaces.iter().filter(|_| masks.hides_data());
         found
-            .chain(masking::ordering_leaks::of(catalog, masks, &self.facts))
+            .chain(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts))
             .chain(replaced.cloned().map(OpaqueReason::Replacement))
-            .chain(side_channels::functions(catalog, masks, &self.facts))
-            .chain(self.code_that_reads_masked(catalog, masks))
+            .chain(side_channels::activity_call_reasons(catalog, masks, &self.facts))
+            .chain(self.masked_reads_by_code(catalog, masks))
             .collect()
     }
 
@@ -456,8 +481,8 @@ impl Analysis {
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<Rewrite, OpaqueReason> {
-        let mut rewritten = self.rewrite_noting(catalog, names, masks)?;
-        match rewritten.defined_over.pop_first() {
+        let mut rewritten = self.rewrite_with_findings(catalog, names, masks)?;
+        match rewritten.masked_definitions.pop_first() {
             Some(reason) => Err(reason),
             None => Ok(rewritten.rewrite),
         }
@@ -465,21 +490,21 @@ impl Analysis {
 
     /// Like [`Self::rewrite`], but also returns the findings that policy must decide or the client
     /// must be told about.
-    pub fn rewrite_noting(
+    pub fn rewrite_with_findings(
         &self,
         catalog: &Catalog,
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<RewriteOutcome, OpaqueReason> {
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
-        let tells = side_channels::may_tell(catalog, masks, &self.facts);
-        if let Some(moved) = self.moves_among_others(catalog, masks) {
+        let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
+        if let Some(moved) = self.masked_rename_refusal(catalog, masks) {
             return Err(moved);
         }
-        let filled = !masks.is_empty() && self.reads_what_code_filled(catalog);
+        let filled = !masks.is_empty() && self.reads_matview_with_code(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
-        let names_masked = mask_sql::mask::names_masked(catalog, masks, &self.facts);
-        if !names_masked && !expects && !tells && !filled && !self.asks_settings {
+        let names_masked = mask_sql::mask::names_masked_relation(catalog, masks, &self.facts);
+        if !names_masked && !expects && !tells && !filled && !self.reads_bound_setting {
             return Ok(RewriteOutcome::default());
         }
         // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
@@ -487,8 +512,8 @@ impl Analysis {
         if let Some(reason) = self.facts.opaque.iter().find(unseen) {
             return Err(reason.clone());
         }
-        let text = resolve::qualify::written(&self.text, &self.qualified);
-        syntax_tree::parse::with_stack(&self.text, REWRITE_LEVELS, || {
+        let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
+        syntax_tree::parse::with_enough_stack(&self.text, REWRITE_LEVELS, || {
             let mut tree = syntax_tree::parse::parse(&text)?;
             let computed_on = match expects {
                 true => lineage::masked_in_computations(&tree, catalog, names, masks),
@@ -498,7 +523,7 @@ impl Analysis {
             let mut walk =
                 Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
             walk.rewriter.known_reads = Some(&self.facts.reads);
-            walk_all(&mut walk, &mut tree);
+            analyze_statements(&mut walk, &mut tree);
             if walk.resolver.too_deep {
                 return Ok(None);
             }
@@ -507,12 +532,15 @@ impl Analysis {
             if let Some(reason) = walk.rewriter.refusal.as_ref().or(added) {
                 return Err(reason.clone());
             }
-            if !walk.collector.defined_over.is_empty() {
+            if !walk.collector.masked_definitions.is_empty() {
                 if self.facts.statements > 1 {
                     return Err(OpaqueReason::Rewrite(DEFINITION_NOT_ALONE.to_owned()));
                 }
-                let defined_over = std::mem::take(&mut walk.collector.defined_over);
-                return Ok(Some(RewriteOutcome { defined_over, ..RewriteOutcome::default() }));
+                let defined_over = std::mem::take(&mut walk.collector.masked_definitions);
+                return Ok(Some(RewriteOutcome {
+                    masked_definitions: defined_over,
+                    ..RewriteOutcome::default()
+                }));
             }
             if !expects && !tells && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
@@ -520,16 +548,23 @@ impl Analysis {
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
-            let lost_costs = side_channels::quiet(&mut tree, tells, expects);
-            let written_back = std::mem::take(&mut walk.rewriter.kept);
-            let is_precaution =
-                !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
+            let lost_costs = side_channels::strip_leaking_options(&mut tree, tells, expects);
+            let written_back = std::mem::take(&mut walk.rewriter.write_backs);
+            let is_precaution = !expects
+                && !tells
+                && !masking::mask_write_back::writes_masked_columns(masks, &self.facts);
             let spliced =
                 mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite =
                 Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
-            let outcome = RewriteOutcome { rewrite, written_back, ..RewriteOutcome::default() };
-            Ok(Some(RewriteOutcome { is_precaution, computed_on, lost_costs, ..outcome }))
+            let outcome =
+                RewriteOutcome { rewrite, write_backs: written_back, ..RewriteOutcome::default() };
+            Ok(Some(RewriteOutcome {
+                is_precaution,
+                mask_computations: computed_on,
+                costs_disabled: lost_costs,
+                ..outcome
+            }))
         })
     }
 }

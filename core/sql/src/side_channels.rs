@@ -17,7 +17,7 @@ use writ_model::{
 
 use crate::builtin_functions::{self, FunctionDisclosure};
 use crate::mask_sql::mask;
-use crate::statements::utility::is_off;
+use crate::statements::utility::is_option_off;
 use crate::system_catalogs::SystemColumn;
 
 /// The allowlist of system relations and their columns.
@@ -31,7 +31,7 @@ const OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
 
 /// Returns the allowed columns of a system relation, or `None` if all are allowed.
-fn shown(relation: &str) -> Option<BTreeSet<&'static str>> {
+fn allowed_columns(relation: &str) -> Option<BTreeSet<&'static str>> {
     for line in RELATIONS.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(':') {
             Some((name, columns)) if name == relation => {
@@ -47,10 +47,13 @@ fn shown(relation: &str) -> Option<BTreeSet<&'static str>> {
 /// Returns the built-in functions and system relations that are not classified. Access to them is
 /// denied by default (E2).
 #[must_use]
-pub fn unclassified(catalog: &Catalog) -> Vec<String> {
+pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
     let unsaid = |name: &str| {
-        let closed = builtin_functions::is_untrusted(name) || builtin_functions::is_dynamic(name);
-        !closed && builtin_functions::tells(catalog.into(), name) == FunctionDisclosure::Unknown
+        let closed =
+            builtin_functions::is_untrusted(name) || builtin_functions::runs_dynamic_sql(name);
+        !closed
+            && builtin_functions::classify_disclosure(catalog.into(), name)
+                == FunctionDisclosure::Unknown
     };
     let own = catalog.functions().iter().filter(|f| builtin_functions::is_system_schema(&f.schema));
     let functions: BTreeSet<&str> = own.map(|f| f.name.as_str()).collect();
@@ -68,12 +71,12 @@ pub fn unclassified(catalog: &Catalog) -> Vec<String> {
 }
 
 /// Adds masks for all system columns that report server activity.
-pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
+pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_activity_stats();
     let Ok(tag) = WORK_TAG.parse::<Tag>() else { return };
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
-        let Some(shown) = shown(&relation.name) else { continue };
+        let Some(shown) = allowed_columns(&relation.name) else { continue };
         for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
             let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
@@ -82,7 +85,7 @@ pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
 }
 
 /// Returns a reason for each function in `facts` that reports server activity.
-pub(crate) fn functions(
+pub(crate) fn activity_call_reasons(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -92,7 +95,7 @@ pub(crate) fn functions(
     }
     let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
     let telling = of_server.filter(|name| {
-        builtin_functions::tells(catalog.into(), name) != FunctionDisclosure::Nothing
+        builtin_functions::classify_disclosure(catalog.into(), name) != FunctionDisclosure::Nothing
     });
     telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
 }
@@ -101,13 +104,17 @@ pub(crate) fn functions(
 /// or of relations with masked columns, and maintenance commands, which report counts.
 ///
 /// The result depends only on the facts, because statements with the same facts share a decision.
-pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+pub(crate) fn options_may_leak(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
     if !masks.hides_activity_stats() {
         return false;
     }
     let hidden = |oid: u32| {
         let relation = catalog.relation_by_oid(oid);
-        relation.is_some_and(|r| !mask::of(catalog.into(), masks, r, false).is_empty())
+        relation.is_some_and(|r| !mask::for_relation(catalog.into(), masks, r, false).is_empty())
     };
     let mut used = facts.reads.iter().chain(&facts.writes);
     if facts.kinds.contains(&StatementKind::Maintenance) {
@@ -120,45 +127,45 @@ pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &Statement
 
 /// With `work`, removes the options that make PostgreSQL report its activity. With `costs`, also
 /// turns off the planner's estimates in EXPLAIN. Returns true if the only statement thus loses its estimates.
-pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) -> bool {
+pub(crate) fn strip_leaking_options(tree: &mut pb::ParseResult, work: bool, costs: bool) -> bool {
     let (is_alone, mut lost_costs) = (tree.stmts.len() == 1, false);
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
                 if work {
-                    explain.options.retain(|option| OPTIONS.contains(&name_of(option)));
+                    explain.options.retain(|option| OPTIONS.contains(&option_name(option)));
                     // Since PostgreSQL 18, ANALYZE implies BUFFERS.
-                    explain.options.push(off("buffers"));
+                    explain.options.push(disabled_option("buffers"));
                 }
                 if costs {
-                    let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_off(it));
+                    let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_option_off(it));
                     lost_costs = is_alone && !explain.options.iter().any(is_costs_off);
                     // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
-                    explain.options.retain(|option| name_of(option) != "costs");
-                    explain.options.push(off("costs"));
+                    explain.options.retain(|option| option_name(option) != "costs");
+                    explain.options.push(disabled_option("costs"));
                 }
             }
-            Some(NodeEnum::VacuumStmt(vacuum)) if work => silence(&mut vacuum.options),
-            Some(NodeEnum::ClusterStmt(cluster)) if work => silence(&mut cluster.params),
-            Some(NodeEnum::ReindexStmt(reindex)) if work => silence(&mut reindex.params),
+            Some(NodeEnum::VacuumStmt(vacuum)) if work => remove_verbose(&mut vacuum.options),
+            Some(NodeEnum::ClusterStmt(cluster)) if work => remove_verbose(&mut cluster.params),
+            Some(NodeEnum::ReindexStmt(reindex)) if work => remove_verbose(&mut reindex.params),
             _ => {}
         }
     }
     lost_costs
 }
 
-fn silence(options: &mut Vec<Node>) {
-    options.retain(|option| name_of(option) != "verbose");
+fn remove_verbose(options: &mut Vec<Node>) {
+    options.retain(|option| option_name(option) != "verbose");
 }
 
-fn name_of(option: &Node) -> &str {
+fn option_name(option: &Node) -> &str {
     match &option.node {
         Some(NodeEnum::DefElem(option)) => &option.defname,
         _ => "",
     }
 }
 
-fn off(option: &str) -> Node {
+fn disabled_option(option: &str) -> Node {
     let value = NodeEnum::String(pb::String { sval: "off".to_owned() });
     let option = pb::DefElem {
         defname: option.to_owned(),

@@ -95,7 +95,10 @@ pub fn sensitive_system_columns() -> &'static [SystemColumn] {
 }
 
 /// The sensitive columns of one relation.
-pub(crate) fn sensitive_of(schema: &str, relation: &str) -> impl Iterator<Item = &'static str> {
+pub(crate) fn sensitive_columns_of(
+    schema: &str,
+    relation: &str,
+) -> impl Iterator<Item = &'static str> {
     SENSITIVE.iter().filter(move |c| c.0 == schema && c.1 == relation).map(|c| c.2)
 }
 
@@ -110,7 +113,7 @@ const KEYS: &[(&str, &[&str])] = &[
 
 /// Returns the columns to sort a relation by if its physical row order reveals data. Empty for
 /// other relations.
-pub(crate) fn keys_of(schema: &str, relation: &str) -> &'static [&'static str] {
+pub(crate) fn sort_keys(schema: &str, relation: &str) -> &'static [&'static str] {
     let found = KEYS.iter().find(|(name, _)| schema == CATALOG && *name == relation);
     found.map(|(_, keys)| *keys).unwrap_or_default()
 }

@@ -31,7 +31,7 @@ pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> Para
                 Some(None) => {
                     back.omission.is_some() && value == back.mask.as_deref().map(str::as_bytes)
                 }
-                text => back.is_kept_by(text.flatten().as_deref()),
+                text => back.may_omit_value(text.flatten().as_deref()),
             };
             if is_kept {
                 kept.insert((number, back.column.clone()));

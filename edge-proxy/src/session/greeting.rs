@@ -45,7 +45,7 @@ pub(crate) fn greeting(
             ..DiagnosticMessage::error(SqlState("00000"), text, "")
         };
         notice.put_in(
-            Charset::named(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN),
+            Charset::from_name(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN),
             b'N',
             &mut out,
         );

@@ -67,7 +67,7 @@ async fn fetch_statement_list(
         Ok(Err(failure)) => return format!("unknown: {failure}"),
         Err(_) => return "unknown: the lake did not answer in time".to_owned(),
     };
-    let remarks = writ_sql::uncommitted(rows.iter().map(|row| {
+    let remarks = writ_sql::uncommitted_queries(rows.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
             ["session_id", "statement_text", "command_tag", "sqlstate"]
                 .map(|it| row.get(it).unwrap_or_default());
@@ -81,7 +81,7 @@ async fn fetch_statement_list(
         );
         // A tool may send a whole file, which starts with comments.
         let sql = value("statement_text").unwrap_or_default();
-        let all = writ_sql::written(sql).unwrap_or_default();
+        let all = writ_sql::normalize_statements(sql).unwrap_or_default();
         let first = all.first().and_then(|it| sql.get(it.range.start..)).unwrap_or(sql);
         let text = first.split_whitespace().collect::<Vec<_>>().join(" ");
         let result = match all.len() {

@@ -18,7 +18,9 @@ use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFact
 
 use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers};
 use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::{RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, family};
+use crate::names::scope::{
+    RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, inheritance_family,
+};
 use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
@@ -68,7 +70,7 @@ impl<'a> Analyzer<'a> {
                 names: Cow::Borrowed(names),
                 levels: Vec::new(),
                 ctes: Vec::new(),
-                qualified: PendingQualifiers::default(),
+                qualifiers: PendingQualifiers::default(),
                 counts_all_meanings: false,
                 comparisons: 0,
                 too_deep: false,
@@ -120,67 +122,68 @@ impl<'a> Analyzer<'a> {
         StatementFacts {
             reads,
             writes: uses(collector.writes),
-            extent: collector.changes.extent(),
-            along: collector.changes.along(),
+            extent: collector.extents.extent(),
+            along: collector.extents.cascade_rows(),
             ..collector.facts
         }
     }
 
     /// Records a write to `columns` of a relation and of its partitions, parents and children.
-    pub(crate) fn write(&mut self, relation: &Relation, columns: &[String], only: bool) {
+    pub(crate) fn record_write(&mut self, relation: &Relation, columns: &[String], only: bool) {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
-        if relation.is_system() && !clause.planning {
+        if relation.is_system() && !clause.is_plan_only {
             // UPDATE pg_settings is SET.
-            collector.opaque(OpaqueReason::Session(format!(
+            collector.mark_opaque(OpaqueReason::Session(format!(
                 "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
                 relation.schema, relation.name
             )));
-            collector.names_change(script);
+            collector.invalidate_names(script);
         }
-        for member in family(resolver.catalog, relation, only) {
-            if !clause.planning {
-                note(&mut collector.writes, member, columns);
+        for member in inheritance_family(resolver.catalog, relation, only) {
+            if !clause.is_plan_only {
+                add_column_uses(&mut collector.writes, member, columns);
             }
             // A write to a parent fires the triggers of its partitions, and partitions inherit the
             // parent's. Rules affect plans too. `implicit_code` analyses those that are known.
-            let hidden =
-                !resolver.catalog.knows_behind() || (clause.planning && resolver.has_rules(member));
+            let hidden = !resolver.catalog.has_implicit_code()
+                || (clause.is_plan_only && resolver.has_rules(member));
             if member.has_triggers && hidden {
                 let name = format!("triggers of {}.{}", member.schema, member.name);
-                collector.opaque(OpaqueReason::UntrustedFunction(name));
+                collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
             }
         }
-        if clause.planning {
-            collector.read(relation, &[], only, resolver, clause);
+        if clause.is_plan_only {
+            collector.record_read(relation, &[], only, resolver, clause);
             if rewriter.masks.is_none() {
-                self.follow_view(relation);
+                self.record_view_reads(relation);
             }
             return;
         }
         if relation.kind == writ_model::RelationKind::View {
-            self.dml().write_below(relation, columns);
+            self.dml().record_base_writes(relation, columns);
         }
     }
 
     /// Records a possible write to everything that a view reads.
-    pub(crate) fn write_all_below(&mut self, view: &Relation) {
+    pub(crate) fn record_all_base_writes(&mut self, view: &Relation) {
         self.clause.writing_view = true;
         self.resolver.views_seen.remove(&view.oid);
-        self.follow_view(view);
+        self.record_view_reads(view);
         self.clause.writing_view = false;
     }
 
     /// Records a read of one column of an entry, or of all if `column` is `None`. Refuses reads of
     /// a target's masked columns (see `mask`).
-    pub(crate) fn read_entry(&mut self, entry: &RangeEntry, column: Option<&str>) {
+    pub(crate) fn record_entry_read(&mut self, entry: &RangeEntry, column: Option<&str>) {
         let Self { resolver, collector, clause, .. } = self;
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
         let Some(relation) = resolver.catalog.relation(schema, name) else {
-            at_place(&mut collector.reads, (schema, name), |(_, uses)| match column {
+            update_relation_uses(&mut collector.reads, (schema, name), |(_, uses)| match column {
                 Some(column) => {
                     uses.insert(column.to_owned());
                 }
-                None => uses.extend(system_catalogs::sensitive_of(schema, name).map(str::to_owned)),
+                None => uses
+                    .extend(system_catalogs::sensitive_columns_of(schema, name).map(str::to_owned)),
             });
             return;
         };
@@ -189,14 +192,14 @@ impl<'a> Analyzer<'a> {
             (None, Some(columns)) => columns.to_vec(),
             (None, None) => Vec::new(),
         };
-        collector.read(relation, &wanted, *only, resolver, clause);
+        collector.record_read(relation, &wanted, *only, resolver, clause);
         let is_view = relation.kind == writ_model::RelationKind::View;
-        if entry.target && !(is_view && self.dml().may_look_below(relation, &wanted)) {
-            let why = match self.clause.keeping.is_definition() {
+        if entry.target && !(is_view && self.dml().view_write_may_read(relation, &wanted)) {
+            let why = match self.clause.retention.is_definition() {
                 true => "a definition reads masked columns",
                 false => "the statement reads masked columns of the table that it modifies",
             };
-            self.refuse_masked(relation, &wanted, why);
+            self.refuse_if_masked(relation, &wanted, why);
         }
     }
 }
@@ -208,45 +211,45 @@ impl FactCollector {
     }
 
     /// The oids of the relations that are written, with the columns.
-    pub(crate) fn written(&self) -> Vec<(u32, BTreeSet<String>)> {
+    pub(crate) fn written_columns(&self) -> Vec<(u32, BTreeSet<String>)> {
         self.writes.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
     /// Adds the reads in `facts` to those of this query string.
     pub(crate) fn include_reads(&mut self, facts: &StatementFacts) {
         for read in &facts.reads {
-            at_place(&mut self.reads, (&read.schema, &read.name), |(oid, columns)| {
+            update_relation_uses(&mut self.reads, (&read.schema, &read.name), |(oid, columns)| {
                 *oid = read.oid;
                 columns.extend(read.columns.iter().cloned());
             });
         }
     }
 
-    pub(crate) fn opaque(&mut self, reason: OpaqueReason) {
+    pub(crate) fn mark_opaque(&mut self, reason: OpaqueReason) {
         self.facts.opaque.insert(reason);
     }
 
-    pub(crate) fn kind(&mut self, kind: StatementKind, clause: &ClauseContext) {
-        if !clause.planning || !kind.is_modifying() {
+    pub(crate) fn add_kind(&mut self, kind: StatementKind, clause: &ClauseContext) {
+        if !clause.is_plan_only || !kind.is_modifying() {
             use StatementKind as K;
             let changes = matches!(kind, K::Insert | K::Update | K::Delete | K::Merge);
             if changes {
-                self.changes.note();
+                self.extents.add_write();
             }
-            self.changes.alterations += usize::from(matches!(kind, K::Alter | K::Drop));
+            self.extents.alterations += usize::from(matches!(kind, K::Alter | K::Drop));
             self.facts.kinds.insert(kind);
         }
     }
 
     /// Records an effect on the session state, which the edge has to refresh afterwards.
-    pub(crate) fn effect(&mut self, effect: SessionEffect) {
+    pub(crate) fn add_effect(&mut self, effect: SessionEffect) {
         self.facts.session.insert(effect);
     }
 
     /// Records that names resolve differently after this statement, including in the rest of this
     /// query string.
-    pub(crate) fn names_change(&mut self, script: &mut ScriptEffects) {
-        self.effect(SessionEffect::Names);
+    pub(crate) fn invalidate_names(&mut self, script: &mut ScriptEffects) {
+        self.add_effect(SessionEffect::Names);
         script.names_changing = true;
     }
 
@@ -262,44 +265,45 @@ impl FactCollector {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         let mut found = resolver.names.resolve(resolver.catalog, schema, name);
         if resolver.in_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
-            found = resolver.only_one(name);
+            found = resolver.resolve_unique_name(name);
         }
         let moved = script.names_changed && (schema.is_empty() || schema.starts_with("pg_temp"));
-        resolver.settle_name(relation, found, script, self, clause);
-        let made = script.made(schema, name, resolver).is_some();
-        let gone =
-            script.temporary_gone && found == ResolvedRelation::Temporary && resolver.hides(name);
+        resolver.qualify_relation(relation, found, script, self, clause);
+        let made = script.find_created(schema, name, resolver).is_some();
+        let gone = script.temp_maybe_dropped
+            && found == ResolvedRelation::Temporary
+            && resolver.temp_shadows_relation(name);
         if moved
             || script.definitions_changed
             || gone
             || (made && found != ResolvedRelation::Unknown)
         {
-            self.meaning_changed(name);
+            self.record_stale_name(name);
         } else if found == ResolvedRelation::Unknown {
             if made {
                 return ResolvedRelation::Temporary;
             }
             let dot = if schema.is_empty() { "" } else { "." };
-            self.opaque(OpaqueReason::UnknownRelation(format!("{schema}{dot}{name}")));
+            self.mark_opaque(OpaqueReason::UnknownRelation(format!("{schema}{dot}{name}")));
         }
-        if found == ResolvedRelation::Temporary && resolver.names.temp_active.contains(name) {
+        if found == ResolvedRelation::Temporary && resolver.names.temp_with_code.contains(name) {
             let why = format!(
                 "pg_temp.{name} is a temporary view, or a temporary table with user-defined code (triggers, rules, domains, defaults); make it permanent, or avoid it"
             );
-            self.opaque(OpaqueReason::Session(why));
+            self.mark_opaque(OpaqueReason::Session(why));
         }
         found
     }
 
     /// Records the use of a name whose meaning an earlier statement may have changed.
-    pub(crate) fn meaning_changed(&mut self, name: &str) {
+    pub(crate) fn record_stale_name(&mut self, name: &str) {
         let why =
             format!("{name}: an earlier statement in this query string may change its meaning");
-        self.opaque(OpaqueReason::Session(why));
+        self.mark_opaque(OpaqueReason::Session(why));
     }
 
     /// Records a read of `columns` of a relation and of its partitions, parents and children.
-    pub(crate) fn read(
+    pub(crate) fn record_read(
         &mut self,
         relation: &Relation,
         columns: &[String],
@@ -307,21 +311,26 @@ impl FactCollector {
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) {
-        if resolver.catalog.stands_alone(relation) && !clause.writing_view {
-            self.note_read(relation, columns, resolver);
+        if resolver.catalog.has_no_inheritance(relation) && !clause.writing_view {
+            self.record_single_read(relation, columns, resolver);
             return;
         }
-        for member in family(resolver.catalog, relation, only) {
-            self.note_read(member, columns, resolver);
-            if clause.writing_view && clause.removing {
-                note(&mut self.writes, member, &all_columns(Some(member)));
+        for member in inheritance_family(resolver.catalog, relation, only) {
+            self.record_single_read(member, columns, resolver);
+            if clause.writing_view && clause.deletes_rows {
+                add_column_uses(&mut self.writes, member, &all_columns(Some(member)));
             } else if clause.writing_view {
-                note(&mut self.writes, member, columns);
+                add_column_uses(&mut self.writes, member, columns);
             }
         }
     }
 
-    fn note_read(&mut self, relation: &Relation, columns: &[String], resolver: &NameResolver<'_>) {
+    fn record_single_read(
+        &mut self,
+        relation: &Relation,
+        columns: &[String],
+        resolver: &NameResolver<'_>,
+    ) {
         if resolver.in_view() {
             let read = self.reads.get(&relation.schema).and_then(|of| of.get(&relation.name));
             if read.is_none() {
@@ -330,31 +339,35 @@ impl FactCollector {
         } else if !self.through_views.is_empty() {
             self.through_views.remove(&relation.oid);
         }
-        note(&mut self.reads, relation, columns);
+        add_column_uses(&mut self.reads, relation, columns);
     }
 
     /// Records a write to one relation, without its parents, children or base relations.
-    pub(crate) fn note_write(&mut self, relation: &Relation, columns: &[String]) {
-        note(&mut self.writes, relation, columns);
+    pub(crate) fn record_single_write(&mut self, relation: &Relation, columns: &[String]) {
+        add_column_uses(&mut self.writes, relation, columns);
     }
 
     /// Records DDL on a relation and on its partitions, parents and children.
-    pub(crate) fn note_altered(&mut self, relation: &Relation, resolver: &NameResolver<'_>) {
-        for member in family(resolver.catalog, relation, false) {
-            note(&mut self.writes, member, &[]);
+    pub(crate) fn record_family_altered(
+        &mut self,
+        relation: &Relation,
+        resolver: &NameResolver<'_>,
+    ) {
+        for member in inheritance_family(resolver.catalog, relation, false) {
+            add_column_uses(&mut self.writes, member, &[]);
         }
     }
 
     /// Records a read of a system relation outside the snapshot, even if no column is used.
-    pub(crate) fn mention_system(&mut self, entry: &RangeEntry) {
+    pub(crate) fn record_system_read(&mut self, entry: &RangeEntry) {
         if let RangeSource::Relation { schema, name, .. } = &entry.source {
-            at_place(&mut self.reads, (schema, name), |_| {});
+            update_relation_uses(&mut self.reads, (schema, name), |_| {});
         }
     }
 }
 
 impl MaskRewriter<'_> {
-    pub(crate) fn refuse(&mut self, why: impl Into<String>) {
+    pub(crate) fn refuse_rewrite(&mut self, why: impl Into<String>) {
         if self.masks.is_some() && self.refusal.is_none() {
             self.refusal = Some(OpaqueReason::Rewrite(why.into()));
         }
@@ -363,13 +376,13 @@ impl MaskRewriter<'_> {
 
 impl<'a> NameResolver<'a> {
     /// Returns true if a temporary relation of this name shadows another relation.
-    fn hides(&self, name: &str) -> bool {
+    fn temp_shadows_relation(&self, name: &str) -> bool {
         self.catalog.base().relations_named(name).next().is_some()
     }
 
     /// Returns the only relation of that name in any schema. A definition that was printed with a
     /// search path omits schemas, but a unique name is still unambiguous.
-    fn only_one(&self, name: &str) -> ResolvedRelation<'a> {
+    fn resolve_unique_name(&self, name: &str) -> ResolvedRelation<'a> {
         let mut named = self.catalog.relations().filter(|r| r.name == name);
         match (named.next(), named.next()) {
             (Some(found), None) => ResolvedRelation::Relation(found),
@@ -385,38 +398,38 @@ impl<'a> NameResolver<'a> {
 
 impl Analyzer<'_> {
     /// Records the implicit code that an expression node runs, apart from that of its children.
-    fn runs(&mut self, node: &NodeEnum) {
+    fn record_node_code(&mut self, node: &NodeEnum) {
         match node {
-            NodeEnum::AExpr(expression) => self.implicit().operator(&expression.name),
+            NodeEnum::AExpr(expression) => self.implicit().record_operator(&expression.name),
             NodeEnum::SubLink(link) => {
                 if link.oper_name.is_empty() && link.testexpr.is_some() {
-                    self.implicit().operator_named("=");
+                    self.implicit().record_bare_operator("=");
                 }
-                self.implicit().operator(&link.oper_name);
+                self.implicit().record_operator(&link.oper_name);
             }
-            NodeEnum::SortBy(sort) => self.implicit().operator(&sort.use_op),
+            NodeEnum::SortBy(sort) => self.implicit().record_operator(&sort.use_op),
             NodeEnum::CaseExpr(case) => {
                 if case.arg.is_some() {
-                    self.implicit().operator_named("=");
+                    self.implicit().record_bare_operator("=");
                 }
-                self.code.see_mixing();
+                self.code.record_coercion();
             }
             NodeEnum::AIndirection(access) => {
                 for name in parse::strings(&access.indirection) {
-                    self.attribute_call(&name);
+                    self.record_attribute_call(&name);
                 }
             }
-            NodeEnum::SetToDefault(_) => self.code.see_defaults(),
+            NodeEnum::SetToDefault(_) => self.code.record_defaults_use(),
             NodeEnum::CoalesceExpr(_) | NodeEnum::MinMaxExpr(_) | NodeEnum::AArrayExpr(_) => {
-                self.code.see_mixing();
+                self.code.record_coercion();
             }
             _ => {}
         }
     }
 }
 
-fn note(uses: &mut ColumnsByRelation, relation: &Relation, columns: &[String]) {
-    at_place(uses, (&relation.schema, &relation.name), |(oid, known)| {
+fn add_column_uses(uses: &mut ColumnsByRelation, relation: &Relation, columns: &[String]) {
+    update_relation_uses(uses, (&relation.schema, &relation.name), |(oid, known)| {
         *oid = relation.oid;
         for column in columns {
             let exists =
@@ -430,7 +443,7 @@ fn note(uses: &mut ColumnsByRelation, relation: &Relation, columns: &[String]) {
 
 /// Updates the recorded uses of one relation. The names are copied only for a new relation, which
 /// is rare.
-fn at_place(
+fn update_relation_uses(
     uses: &mut ColumnsByRelation,
     (schema, name): (&str, &str),
     change: impl FnOnce(&mut (u32, BTreeSet<String>)),
@@ -449,7 +462,7 @@ impl Visitor for Analyzer<'_> {
         let Some(inner) = node.node.as_mut() else { return };
         match inner {
             NodeEnum::ColumnRef(column) => {
-                self.column(column);
+                self.resolve_column(column);
                 if let Some(replacement) = self.rewriter.replacement.take() {
                     *inner = replacement;
                     self.rewriter.is_changed = true;
@@ -459,27 +472,27 @@ impl Visitor for Analyzer<'_> {
                 let number = u32::try_from(parameter.number).unwrap_or_default();
                 self.collector.facts.parameters = self.collector.facts.parameters.max(number);
             }
-            NodeEnum::NullTest(test) if self.dml().tests_what_is_shown(test) => {}
-            NodeEnum::FuncCall(call) => self.call(call),
+            NodeEnum::NullTest(test) if self.dml().is_safe_null_test(test) => {}
+            NodeEnum::FuncCall(call) => self.analyze_call(call),
             // The body of a function, as in `RETURN a + 1`.
             NodeEnum::ReturnStmt(body) => body.returnval.children(self),
-            NodeEnum::SelectStmt(select) => self.select_stmt(select),
-            NodeEnum::InsertStmt(insert) => self.dml().insert(insert),
-            NodeEnum::UpdateStmt(update) => self.dml().update(update),
-            NodeEnum::DeleteStmt(delete) => self.dml().delete(delete),
-            NodeEnum::MergeStmt(merge) => self.dml().merge(merge),
+            NodeEnum::SelectStmt(select) => self.analyze_select(select),
+            NodeEnum::InsertStmt(insert) => self.dml().analyze_insert(insert),
+            NodeEnum::UpdateStmt(update) => self.dml().analyze_update(update),
+            NodeEnum::DeleteStmt(delete) => self.dml().analyze_delete(delete),
+            NodeEnum::MergeStmt(merge) => self.dml().analyze_merge(merge),
             NodeEnum::RangeVar(_)
             | NodeEnum::RangeSubselect(_)
             | NodeEnum::RangeFunction(_)
             | NodeEnum::RangeTableFunc(_)
             | NodeEnum::RangeTableSample(_)
             | NodeEnum::JsonTable(_)
-            | NodeEnum::JoinExpr(_) => self.range(node),
+            | NodeEnum::JoinExpr(_) => self.analyze_from_item(node),
             other => {
-                self.older_call(other);
-                self.runs(other);
+                self.record_legacy_call(other);
+                self.record_node_code(other);
                 if let Err(name) = descend(other, self) {
-                    self.collector.opaque(OpaqueReason::UnknownNode(name.to_owned()));
+                    self.collector.mark_opaque(OpaqueReason::UnknownNode(name.to_owned()));
                 }
             }
         }
@@ -487,14 +500,15 @@ impl Visitor for Analyzer<'_> {
 
     fn range_var(&mut self, relation: &mut pb::RangeVar) {
         // Every statement with a relation as a field has a handler; one that has not is not known.
-        self.collector.opaque(OpaqueReason::UnknownNode(format!("a use of {}", relation.relname)));
+        self.collector
+            .mark_opaque(OpaqueReason::UnknownNode(format!("a use of {}", relation.relname)));
     }
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
-        self.select_stmt(select);
+        self.analyze_select(select);
     }
 
     fn type_name(&mut self, name: &pb::TypeName) {
-        self.code.see_type(name, &self.resolver, &mut self.collector);
+        self.code.record_type_use(name, &self.resolver, &mut self.collector);
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct NameResolver<'a> {
     /// The CTEs in scope, each with the output columns that it is known to have.
     pub(crate) ctes: Vec<(String, Vec<String>)>,
     /// The schema qualifiers to insert.
-    pub(crate) qualified: PendingQualifiers,
+    pub(crate) qualifiers: PendingQualifiers,
     /// True if a name counts as a read of everything that it could mean in any enclosing scope. Set
     /// for SQL that cannot be rewritten (E7).
     pub(crate) counts_all_meanings: bool,
@@ -49,15 +49,15 @@ pub(crate) struct ScriptEffects {
     /// True if an earlier statement may have changed a function, an operator or a cast.
     pub(crate) code_changed: bool,
     /// The relations that earlier statements create.
-    pub(crate) made: CreatedRelations,
+    pub(crate) created: CreatedRelations,
     /// The functions that earlier statements create.
-    pub(crate) made_functions: BTreeSet<String>,
+    pub(crate) created_functions: BTreeSet<String>,
     /// True if an earlier statement drops anything.
     pub(crate) dropped: bool,
     /// True if the query string creates a schema, which can come first in the search path.
-    pub(crate) schema_made: bool,
+    pub(crate) creates_schema: bool,
     /// True if a statement may have dropped temporary relations, directly or as dependent objects.
-    pub(crate) temporary_gone: bool,
+    pub(crate) temp_maybe_dropped: bool,
 }
 
 /// The facts found so far.
@@ -69,19 +69,19 @@ pub(crate) struct FactCollector {
     /// The oids of the relations that are read only through views.
     pub(super) through_views: BTreeSet<u32>,
     /// The INSERT, UPDATE, DELETE and MERGE statements found, at any depth.
-    pub(crate) changes: WriteExtents,
+    pub(crate) extents: WriteExtents,
     /// The rows that INSERTs propose.
-    pub(crate) offered: ProposedRows,
+    pub(crate) proposed: ProposedRows,
     /// True if the query string reads a setting whose name is a parameter.
-    pub(crate) asks_settings: bool,
+    pub(crate) reads_bound_setting: bool,
     /// The reads of masked columns by definitions that can be approved.
-    pub(crate) defined_over: BTreeSet<OpaqueReason>,
+    pub(crate) masked_definitions: BTreeSet<OpaqueReason>,
 }
 
 /// The user-defined code that the query string runs.
 #[derive(Default)]
 pub(crate) struct CodeTracker {
-    pub(crate) seen: ImplicitCodeUses,
+    pub(crate) implicit_uses: ImplicitCodeUses,
     pub(crate) bodies: FunctionBodyCache,
     /// The functions that policy may permit by name, with their reads.
     pub(crate) code_reads: Vec<(String, StatementFacts)>,
@@ -101,33 +101,33 @@ pub(crate) struct MaskRewriter<'a> {
     /// The expression that replaces the current column reference.
     pub(crate) replacement: Option<NodeEnum>,
     /// The assigned values that may be masks which the client is writing back.
-    pub(crate) kept: Vec<MaskWriteBack>,
+    pub(crate) write_backs: Vec<MaskWriteBack>,
     /// True if the tree was changed, so that the client's SQL must not be forwarded as it is.
     pub(crate) is_changed: bool,
     /// The masked subqueries that replaced relation names in the client's SQL.
     pub(crate) splices: Vec<Splice>,
     /// The system columns that the current query needs from its relations.
-    pub(crate) places: Vec<&'static str>,
+    pub(crate) system_columns: Vec<&'static str>,
 }
 
 /// The properties of the clause that is being analyzed.
 #[derive(Default)]
 pub(crate) struct ClauseContext {
     /// True if writes are only planned, as in EXPLAIN without ANALYZE.
-    pub(crate) planning: bool,
+    pub(crate) is_plan_only: bool,
     /// The use that the current query makes of the data that it reads.
-    pub(crate) keeping: DataRetention,
+    pub(crate) retention: DataRetention,
     /// The only value that `pg_settings.name` can have in the current query.
     pub(crate) pinned_setting: Option<String>,
     /// True inside a RETURNING list.
     pub(crate) returning: bool,
     pub(super) writing_view: bool,
     /// True if the current write removes whole rows, as DELETE does.
-    pub(crate) removing: bool,
+    pub(crate) deletes_rows: bool,
     /// True if the SQL is a function body.
     pub(crate) in_body: bool,
     /// True if the current query evaluates only a few rows.
-    pub(crate) takes_few: bool,
+    pub(crate) has_small_limit: bool,
 }
 
 /// The use that the current statement makes of the data that it reads.
@@ -164,16 +164,16 @@ pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;
 #[derive(Default)]
 pub(crate) struct FunctionBodyCache {
     pub(crate) known: BTreeMap<u32, Option<Rc<StatementFacts>>>,
-    pub(crate) open: BTreeSet<u32>,
+    pub(crate) in_progress: BTreeSet<u32>,
     /// The functions under analysis that were called recursively. Results found since then depend
     /// on them.
-    pub(crate) called_open: BTreeSet<u32>,
+    pub(crate) recursive: BTreeSet<u32>,
     /// The functions whose results depend on an analysis that is still in progress.
-    pub(crate) resting: Vec<u32>,
+    pub(crate) provisional: Vec<u32>,
     pub(crate) depth: usize,
     /// The number of bodies analysed so far, under any search path.
-    pub(crate) judged: usize,
-    /// The functions that the current body may call. See [`compiled_functions::given_expressions`].
+    pub(crate) analyzed_count: usize,
+    /// The functions that the current body may call. See [`compiled_functions::trusted_dynamic_callees`].
     pub(crate) allowed: Vec<String>,
     /// The session's name resolution state, saved while a definition is analysed under its own.
     pub(crate) session: Option<NameContext>,
@@ -181,7 +181,7 @@ pub(crate) struct FunctionBodyCache {
 
 impl FunctionBodyCache {
     /// Clears the cache, because names resolve differently from now on.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.known.clear();
         self.session = None;
     }
@@ -196,9 +196,9 @@ pub(crate) struct ImplicitCodeUses {
     pub(crate) types: BTreeSet<String>,
     /// The column types of the tables that the query string creates. They count only if something
     /// is written.
-    pub(crate) made: BTreeSet<String>,
+    pub(crate) new_column_types: BTreeSet<String>,
     /// True if column values may be coerced to a common type with other values.
-    pub(crate) mixing: bool,
+    pub(crate) has_coercion: bool,
     /// True if any column may get its default value.
     pub(crate) defaults: bool,
     /// True if an object is created, altered or dropped.

@@ -9,40 +9,46 @@ use crate::mask_sql::mask;
 /// The writes that the analyser has found, and what is proven about their extent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteExtents {
-    seen: u32,
-    pub(crate) shown: u32,
-    pub(crate) least: WriteExtent,
-    pub(crate) along: u32,
+    write_count: u32,
+    pub(crate) known_count: u32,
+    pub(crate) weakest: WriteExtent,
+    pub(crate) cascade_rows: u32,
     /// The number of times that an object was found to be altered or dropped.
     pub(crate) alterations: usize,
 }
 
 impl Default for WriteExtents {
     fn default() -> Self {
-        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0, alterations: 0 }
+        Self {
+            write_count: 0,
+            known_count: 0,
+            weakest: WriteExtent::Bounded,
+            cascade_rows: 0,
+            alterations: 0,
+        }
     }
 }
 
 impl WriteExtents {
     /// Records a write whose extent is not known yet.
-    pub(crate) fn note(&mut self) {
-        self.seen = self.seen.saturating_add(1);
+    pub(crate) fn add_write(&mut self) {
+        self.write_count = self.write_count.saturating_add(1);
     }
 
     /// Returns the number of writes found.
-    pub(crate) fn seen(self) -> u32 {
-        self.seen
+    pub(crate) fn write_count(self) -> u32 {
+        self.write_count
     }
 
     /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
     /// result.
     pub(crate) fn extent(self) -> WriteExtent {
-        if self.shown == self.seen { self.least } else { WriteExtent::Everything }
+        if self.known_count == self.write_count { self.weakest } else { WriteExtent::Everything }
     }
 
     /// Returns the maximum number of rows that foreign key actions change for each written row.
-    pub(crate) fn along(self) -> u32 {
-        self.along
+    pub(crate) fn cascade_rows(self) -> u32 {
+        self.cascade_rows
     }
 }
 
@@ -62,7 +68,11 @@ impl Default for ProposedRows {
 }
 
 impl ProposedRows {
-    pub(crate) fn note(&mut self, clause: &pb::OnConflictClause, relation: Option<&Relation>) {
+    pub(crate) fn record_conflict_clause(
+        &mut self,
+        clause: &pb::OnConflictClause,
+        relation: Option<&Relation>,
+    ) {
         let named = |infer: &pb::InferClause| {
             let name = |element: &pg_query::Node| match &element.node {
                 Some(pg_query::NodeEnum::IndexElem(element)) if !element.name.is_empty() => {
@@ -73,19 +83,19 @@ impl ProposedRows {
             infer.index_elems.iter().map(name).collect::<Option<Vec<String>>>()
         };
         let columns = clause.infer.as_deref().and_then(named).filter(|columns| !columns.is_empty());
-        let (relation, updates) = (relation.map(|relation| relation.oid), updates(clause));
+        let (relation, updates) = (relation.map(|relation| relation.oid), is_do_update(clause));
         self.conflicts.push(ConflictClause { relation, columns, updates });
     }
 
     /// Returns true if a masked column determines which row is updated.
-    pub(crate) fn finds_by_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.conflicts.iter().any(|one| one.updates && one.is_masked(catalog, masks))
+    pub(crate) fn updates_by_masked_key(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        self.conflicts.iter().any(|one| one.updates && one.has_masked_target(catalog, masks))
     }
 
     /// Returns true if DO NOTHING reveals, without an error, whether a masked column already has a
     /// proposed value.
-    pub(crate) fn answers_always(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.conflicts.iter().any(|one| !one.updates && one.is_masked(catalog, masks))
+    pub(crate) fn do_nothing_leaks_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        self.conflicts.iter().any(|one| !one.updates && one.has_masked_target(catalog, masks))
     }
 }
 
@@ -99,11 +109,11 @@ pub(crate) struct ConflictClause {
 }
 
 impl ConflictClause {
-    fn is_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+    fn has_masked_target(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         let Some(relation) = self.relation.and_then(|oid| catalog.relation_by_oid(oid)) else {
             return true;
         };
-        let masked = mask::of(catalog.into(), masks, relation, false);
+        let masked = mask::for_relation(catalog.into(), masks, relation, false);
         match &self.columns {
             Some(columns) => columns.iter().any(|column| masked.contains_key(column)),
             None => !masked.is_empty(),
@@ -112,6 +122,6 @@ impl ConflictClause {
 }
 
 /// Returns true unless the action of ON CONFLICT is DO NOTHING.
-pub(crate) fn updates(clause: &pb::OnConflictClause) -> bool {
+pub(crate) fn is_do_update(clause: &pb::OnConflictClause) -> bool {
     clause.action() != pb::OnConflictAction::OnconflictNothing
 }

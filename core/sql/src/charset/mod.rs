@@ -4,7 +4,7 @@
 //! standard, which differs in places, and `charset/differences.txt` lists what PostgreSQL 15 has
 //! there. Each line holds an encoding, the bytes of a character (or the first and last of a range),
 //! and the code point of the first, or `-` if PostgreSQL has none. The live test
-//! `every_character_is_read_as_the_server_reads_it` compares every character.
+//! `every_character_decodes_as_in_postgres` compares every character.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ pub struct Charset(&'static EncodingSpec);
 struct EncodingSpec {
     /// PostgreSQL's name.
     name: &'static str,
-    characters: EncodingDecoder,
+    decoder: EncodingDecoder,
     /// The aliases that PostgreSQL accepts.
-    others: &'static [&'static str],
+    aliases: &'static [&'static str],
 }
 
 /// The decoder for an encoding.
@@ -53,64 +53,68 @@ pub enum CharsetError {
 
 const UTF8: EncodingSpec = EncodingSpec {
     name: "UTF8",
-    characters: EncodingDecoder::Utf8,
-    others: &["unicode", "sqlascii"],
+    decoder: EncodingDecoder::Utf8,
+    aliases: &["unicode", "sqlascii"],
 };
 
-const fn read(
+const fn supported_spec(
     name: &'static str,
     by: &'static Encoding,
     others: &'static [&'static str],
 ) -> EncodingSpec {
-    EncodingSpec { name, characters: EncodingDecoder::Of(by), others }
+    EncodingSpec { name, decoder: EncodingDecoder::Of(by), aliases: others }
 }
 
-const fn unread(name: &'static str) -> EncodingSpec {
-    EncodingSpec { name, characters: EncodingDecoder::Unknown, others: &[] }
+const fn unsupported_spec(name: &'static str) -> EncodingSpec {
+    EncodingSpec { name, decoder: EncodingDecoder::Unknown, aliases: &[] }
 }
 
 static TABLES: &[EncodingSpec] = &[
     UTF8,
-    read("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
-    read("LATIN2", rs::ISO_8859_2, &["iso88592"]),
-    read("LATIN3", rs::ISO_8859_3, &["iso88593"]),
-    read("LATIN4", rs::ISO_8859_4, &["iso88594"]),
-    read("LATIN5", rs::WINDOWS_1254, &["iso88599"]),
-    read("LATIN6", rs::ISO_8859_10, &["iso885910"]),
-    read("LATIN7", rs::ISO_8859_13, &["iso885913"]),
-    read("LATIN8", rs::ISO_8859_14, &["iso885914"]),
-    read("LATIN9", rs::ISO_8859_15, &["iso885915"]),
-    read("LATIN10", rs::ISO_8859_16, &["iso885916"]),
-    read("ISO_8859_5", rs::ISO_8859_5, &[]),
-    read("ISO_8859_6", rs::ISO_8859_6, &[]),
-    read("ISO_8859_7", rs::ISO_8859_7, &[]),
-    read("ISO_8859_8", rs::ISO_8859_8, &[]),
-    read("WIN866", rs::IBM866, &["alt", "windows866"]),
-    read("WIN874", rs::WINDOWS_874, &["windows874"]),
-    read("WIN1250", rs::WINDOWS_1250, &["windows1250"]),
-    read("WIN1251", rs::WINDOWS_1251, &["windows1251", "win"]),
-    read("WIN1252", rs::WINDOWS_1252, &["windows1252"]),
-    read("WIN1253", rs::WINDOWS_1253, &["windows1253"]),
-    read("WIN1254", rs::WINDOWS_1254, &["windows1254"]),
-    read("WIN1255", rs::WINDOWS_1255, &["windows1255"]),
-    read("WIN1256", rs::WINDOWS_1256, &["windows1256"]),
-    read("WIN1257", rs::WINDOWS_1257, &["windows1257"]),
-    read("WIN1258", rs::WINDOWS_1258, &["windows1258", "abc", "tcvn", "tcvn5712", "vscii"]),
-    read("KOI8R", rs::KOI8_R, &["koi8"]),
-    read("KOI8U", rs::KOI8_U, &[]),
-    read("SJIS", rs::SHIFT_JIS, &["shiftjis", "mskanji", "win932", "windows932"]),
-    read("EUC_JP", rs::EUC_JP, &[]),
-    read("EUC_KR", rs::EUC_KR, &[]),
-    read("EUC_CN", rs::GBK, &[]),
-    read("UHC", rs::EUC_KR, &["win949", "windows949"]),
-    read("GBK", rs::GBK, &["win936", "windows936"]),
-    read("GB18030", rs::GB18030, &[]),
-    read("BIG5", rs::BIG5, &["win950", "windows950"]),
-    unread("EUC_JIS_2004"),
-    unread("EUC_TW"),
-    unread("JOHAB"),
-    unread("MULE_INTERNAL"),
-    unread("SHIFT_JIS_2004"),
+    supported_spec("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
+    supported_spec("LATIN2", rs::ISO_8859_2, &["iso88592"]),
+    supported_spec("LATIN3", rs::ISO_8859_3, &["iso88593"]),
+    supported_spec("LATIN4", rs::ISO_8859_4, &["iso88594"]),
+    supported_spec("LATIN5", rs::WINDOWS_1254, &["iso88599"]),
+    supported_spec("LATIN6", rs::ISO_8859_10, &["iso885910"]),
+    supported_spec("LATIN7", rs::ISO_8859_13, &["iso885913"]),
+    supported_spec("LATIN8", rs::ISO_8859_14, &["iso885914"]),
+    supported_spec("LATIN9", rs::ISO_8859_15, &["iso885915"]),
+    supported_spec("LATIN10", rs::ISO_8859_16, &["iso885916"]),
+    supported_spec("ISO_8859_5", rs::ISO_8859_5, &[]),
+    supported_spec("ISO_8859_6", rs::ISO_8859_6, &[]),
+    supported_spec("ISO_8859_7", rs::ISO_8859_7, &[]),
+    supported_spec("ISO_8859_8", rs::ISO_8859_8, &[]),
+    supported_spec("WIN866", rs::IBM866, &["alt", "windows866"]),
+    supported_spec("WIN874", rs::WINDOWS_874, &["windows874"]),
+    supported_spec("WIN1250", rs::WINDOWS_1250, &["windows1250"]),
+    supported_spec("WIN1251", rs::WINDOWS_1251, &["windows1251", "win"]),
+    supported_spec("WIN1252", rs::WINDOWS_1252, &["windows1252"]),
+    supported_spec("WIN1253", rs::WINDOWS_1253, &["windows1253"]),
+    supported_spec("WIN1254", rs::WINDOWS_1254, &["windows1254"]),
+    supported_spec("WIN1255", rs::WINDOWS_1255, &["windows1255"]),
+    supported_spec("WIN1256", rs::WINDOWS_1256, &["windows1256"]),
+    supported_spec("WIN1257", rs::WINDOWS_1257, &["windows1257"]),
+    supported_spec(
+        "WIN1258",
+        rs::WINDOWS_1258,
+        &["windows1258", "abc", "tcvn", "tcvn5712", "vscii"],
+    ),
+    supported_spec("KOI8R", rs::KOI8_R, &["koi8"]),
+    supported_spec("KOI8U", rs::KOI8_U, &[]),
+    supported_spec("SJIS", rs::SHIFT_JIS, &["shiftjis", "mskanji", "win932", "windows932"]),
+    supported_spec("EUC_JP", rs::EUC_JP, &[]),
+    supported_spec("EUC_KR", rs::EUC_KR, &[]),
+    supported_spec("EUC_CN", rs::GBK, &[]),
+    supported_spec("UHC", rs::EUC_KR, &["win949", "windows949"]),
+    supported_spec("GBK", rs::GBK, &["win936", "windows936"]),
+    supported_spec("GB18030", rs::GB18030, &[]),
+    supported_spec("BIG5", rs::BIG5, &["win950", "windows950"]),
+    unsupported_spec("EUC_JIS_2004"),
+    unsupported_spec("EUC_TW"),
+    unsupported_spec("JOHAB"),
+    unsupported_spec("MULE_INTERNAL"),
+    unsupported_spec("SHIFT_JIS_2004"),
 ];
 
 /// The first byte above ASCII that single-byte encodings use for characters and not for controls.
@@ -123,14 +127,14 @@ type OverrideRange = (u32, u32, Option<char>);
 static DIFFERENCES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> = LazyLock::new(|| {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for line in include_str!("differences.txt").lines() {
-        if let Some((name, run)) = run(line) {
+        if let Some((name, run)) = parse_override_range(line) {
             all.entry(name).or_default().push(run);
         }
     }
     all
 });
 
-fn run(line: &'static str) -> Option<(&'static str, OverrideRange)> {
+fn parse_override_range(line: &'static str) -> Option<(&'static str, OverrideRange)> {
     let hex = |text| u32::from_str_radix(text, 16).ok();
     let mut words = line.split(' ');
     let (name, codes, character) = (words.next()?, words.next()?, words.next()?);
@@ -139,7 +143,7 @@ fn run(line: &'static str) -> Option<(&'static str, OverrideRange)> {
 }
 
 /// Normalises an encoding name as PostgreSQL does: only letters and digits, in lower case.
-fn plain(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
@@ -147,14 +151,14 @@ impl Charset {
     /// UTF-8.
     pub const UTF8: Self = Self(&UTF8);
     /// An encoding that the server reports but this crate does not know.
-    pub const NOT_KNOWN: Self = Self(&unread("of an unknown name"));
+    pub const NOT_KNOWN: Self = Self(&unsupported_spec("of an unknown name"));
 
     /// Returns the encoding of that name, or `None` if PostgreSQL has none either.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        let name = plain(name);
+    pub fn from_name(name: &str) -> Option<Self> {
+        let name = normalize_name(name);
         let is = |table: &&EncodingSpec| {
-            plain(table.name) == name || table.others.contains(&name.as_str())
+            normalize_name(table.name) == name || table.aliases.contains(&name.as_str())
         };
         TABLES.iter().find(is).map(Self)
     }
@@ -162,30 +166,30 @@ impl Charset {
     /// Returns true if input is decoded as UTF-8.
     #[must_use]
     pub fn is_utf8(self) -> bool {
-        self.0.characters == EncodingDecoder::Utf8
+        self.0.decoder == EncodingDecoder::Utf8
     }
 
     /// Returns PostgreSQL's name for the encoding if it is not supported.
     #[must_use]
-    pub fn unread(self) -> Option<&'static str> {
-        (self.0.characters == EncodingDecoder::Unknown).then_some(self.0.name)
+    pub fn unsupported_name(self) -> Option<&'static str> {
+        (self.0.decoder == EncodingDecoder::Unknown).then_some(self.0.name)
     }
 
     /// Returns the names of the supported encodings, for error messages.
     #[must_use]
-    pub fn understood() -> String {
-        let known = TABLES.iter().filter(|table| table.characters != EncodingDecoder::Unknown);
+    pub fn supported_names() -> String {
+        let known = TABLES.iter().filter(|table| table.decoder != EncodingDecoder::Unknown);
         known.map(|table| table.name).collect::<Vec<_>>().join(", ")
     }
 
     /// Converts `bytes` to UTF-8. UTF-8 input is returned as it is, without validation.
-    pub fn read(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CharsetError> {
-        match self.0.characters {
+    pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CharsetError> {
+        match self.0.decoder {
             EncodingDecoder::Utf8 => Ok(Cow::Borrowed(bytes)),
             _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
             EncodingDecoder::Unknown => Err(CharsetError::Encoding(self.0.name)),
             EncodingDecoder::Of(by) => {
-                self.0.read(by, bytes).map(|text| Cow::Owned(text.into_bytes()))
+                self.0.decode_bytes(by, bytes).map(|text| Cow::Owned(text.into_bytes()))
             }
         }
     }
@@ -193,14 +197,14 @@ impl Charset {
     /// Encodes `text`, with `?` for characters that the encoding lacks. Intended for the gateway's
     /// own messages.
     #[must_use]
-    pub fn write(self, text: &str) -> Vec<u8> {
-        let EncodingDecoder::Of(by) = self.0.characters else { return text.as_bytes().to_vec() };
+    pub fn encode(self, text: &str) -> Vec<u8> {
+        let EncodingDecoder::Of(by) = self.0.decoder else { return text.as_bytes().to_vec() };
         let one = |character: char| {
             let text = character.to_string();
             let bytes = by.encode(&text).0.into_owned();
             // `encoding_rs` writes an HTML reference for a missing character. Reject that, and
             // anything PostgreSQL decodes differently.
-            let same = self.0.character(by, &bytes).is_some_and(|(read, _)| read == character);
+            let same = self.0.decode_char(by, &bytes).is_some_and(|(read, _)| read == character);
             if character.is_ascii() || same { bytes } else { vec![b'?'] }
         };
         text.chars().flat_map(one).collect()
@@ -208,13 +212,13 @@ impl Charset {
 }
 
 impl EncodingSpec {
-    fn read(&self, by: &'static Encoding, bytes: &[u8]) -> Result<String, CharsetError> {
+    fn decode_bytes(&self, by: &'static Encoding, bytes: &[u8]) -> Result<String, CharsetError> {
         let mut text = String::with_capacity(bytes.len() * 2);
         let mut rest = bytes;
         while let Some(first) = rest.first() {
             let (character, length) = match first {
                 0..0x80 => (char::from(*first), 1),
-                _ => self.character(by, rest).ok_or_else(|| self.unreadable(rest))?,
+                _ => self.decode_char(by, rest).ok_or_else(|| self.invalid_char_error(rest))?,
             };
             text.push(character);
             rest = rest.get(length..).unwrap_or_default();
@@ -222,8 +226,9 @@ impl EncodingSpec {
         Ok(text)
     }
 
-    fn unreadable(&self, bytes: &[u8]) -> CharsetError {
-        let sequence = bytes.iter().take(self.length(bytes)).map(|byte| format!("0x{byte:02x}"));
+    fn invalid_char_error(&self, bytes: &[u8]) -> CharsetError {
+        let sequence =
+            bytes.iter().take(self.first_char_len(bytes)).map(|byte| format!("0x{byte:02x}"));
         CharsetError::Character {
             bytes: sequence.collect::<Vec<_>>().join(" "),
             encoding: self.name,
@@ -231,7 +236,7 @@ impl EncodingSpec {
     }
 
     /// Returns the length in bytes of the first character, as PostgreSQL counts it.
-    fn length(&self, bytes: &[u8]) -> usize {
+    fn first_char_len(&self, bytes: &[u8]) -> usize {
         let first = bytes.first().copied().unwrap_or_default();
         let second = bytes.get(1).copied().unwrap_or_default();
         match self.name {
@@ -245,8 +250,8 @@ impl EncodingSpec {
     }
 
     /// Decodes the non-ASCII character at the start of `bytes`, and returns it with its length.
-    fn character(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
-        let length = self.length(bytes);
+    fn decode_char(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
+        let length = self.first_char_len(bytes);
         let bytes = bytes.get(..length)?;
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
         let of = |(first, last, _): &&OverrideRange| (*first..=*last).contains(&code);

@@ -13,7 +13,7 @@ use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::syntax_tree::visitor::Children;
 
 /// Returns true if a subcommand reads no row values that an error could reveal.
-fn is_quiet(command: pb::AlterTableType) -> bool {
+fn reads_no_row_values(command: pb::AlterTableType) -> bool {
     matches!(
         command,
         T::AtAddColumn
@@ -45,7 +45,7 @@ fn is_quiet(command: pb::AlterTableType) -> bool {
     )
 }
 
-fn cascades(command: &Node) -> bool {
+fn has_cascade(command: &Node) -> bool {
     match &command.node {
         Some(NodeEnum::AlterTableCmd(c)) => c.behavior() == pb::DropBehavior::DropCascade,
         _ => false,
@@ -53,18 +53,18 @@ fn cascades(command: &Node) -> bool {
 }
 
 impl DdlAnalyzer<'_, '_> {
-    pub(crate) fn alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
+    pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.kind(Kind::Alter, clause);
-        if script.is_index(alter.objtype(), alter.relation.as_ref(), resolver, collector) {
-            return collector.definitions_grow(clause);
+        collector.add_kind(Kind::Alter, clause);
+        if script.record_if_index(alter.objtype(), alter.relation.as_ref(), resolver, collector) {
+            return collector.record_additive_ddl(clause);
         }
-        if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(cascades) {
+        if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(has_cascade) {
             let why = "ALTER TYPE … CASCADE changes tables that it does not name";
-            collector.opaque(OpaqueReason::DynamicSql(why.to_owned()));
+            collector.mark_opaque(OpaqueReason::DynamicSql(why.to_owned()));
         }
         let relation = alter.relation.clone();
-        let found = self.altered(relation.as_ref(), false);
+        let found = self.record_altered(relation.as_ref(), false);
         // A constraint may name columns that the same or an earlier subcommand adds.
         let mut added: Vec<String> = Vec::new();
         for command in &mut alter.cmds {
@@ -77,7 +77,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             let keeping = match command.subtype() {
                 T::AtAddConstraint | T::AtAddColumn => {
-                    DataRetention::of_element(command.def.as_deref())
+                    DataRetention::for_table_element(command.def.as_deref())
                 }
                 // Columns that inherit their masks from the parent lose them.
                 T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
@@ -85,10 +85,12 @@ impl DdlAnalyzer<'_, '_> {
                 }
                 _ => DataRetention::Rows,
             };
-            self.walk.keeping(keeping, |walk| walk.ddl().rows_of_command(found.as_ref(), command));
-            self.walk.over(relation.as_ref(), keeping, |walk| {
+            self.walk.with_retention(keeping, |walk| {
+                walk.ddl().record_subcommand_reads(found.as_ref(), command)
+            });
+            self.walk.with_relation_scope(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
-                    walk.resolver.push(RangeEntry {
+                    walk.resolver.push_entry(RangeEntry {
                         source: RangeSource::Known(added.clone()),
                         ..RangeEntry::derived("")
                     });
@@ -98,27 +100,27 @@ impl DdlAnalyzer<'_, '_> {
                     if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
                         column.type_name.children(walk);
                     }
-                    walk.ddl().element(definition);
+                    walk.ddl().analyze_table_element(definition);
                 }
             });
             if command.subtype() == T::AtAddInherit && found.is_none() {
-                self.walk.collector.temporary_inherits();
+                self.walk.collector.refuse_temp_inheritance();
             }
             if command.subtype() == T::AtAttachPartition {
-                self.walk.script.takes_over(
+                self.walk.script.record_inherited_code(
                     found.as_ref(),
                     &self.walk.resolver,
                     &mut self.walk.collector,
                     &self.walk.clause,
                 );
-                self.attached(found.as_ref(), command);
+                self.record_attach_reads(found.as_ref(), command);
             }
             if command.subtype() == T::AtDetachPartition {
-                self.detached(found.as_ref());
+                self.record_detach_reads(found.as_ref());
             }
             if let Some(relation) = &relation {
                 command.def.iter().for_each(|element| {
-                    self.walk.script.keys_take_names(
+                    self.walk.script.record_key_names(
                         relation,
                         element,
                         &self.walk.resolver,
@@ -127,24 +129,24 @@ impl DdlAnalyzer<'_, '_> {
                     )
                 });
                 if command.subtype() == T::AtAddIdentity {
-                    super::implicit_alter::name_sequence(
+                    super::implicit_alter::record_sequence_names(
                         &mut self.walk.script,
                         &relation.relname,
                         &command.name,
                         &self.walk.resolver,
                     );
                 }
-                self.alter_command(relation, command);
+                self.track_alter_subcommand(relation, command);
             }
         }
     }
 
     /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
     /// checked over the rows of the new partition.
-    fn attached(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
+    fn record_attach_reads(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
             Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref().and_then(|name| {
-                self.walk.collector.mention_one(
+                self.walk.collector.record_relation_use(
                     name,
                     &mut self.walk.resolver,
                     &self.walk.script,
@@ -153,13 +155,13 @@ impl DdlAnalyzer<'_, '_> {
             }),
             _ => None,
         };
-        self.walk.reads_rows(child.as_ref(), &all_columns(child.as_ref()));
-        self.partition_added(parent);
+        self.walk.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
+        self.record_partition_reads(parent);
     }
 
     /// Records the reads of DETACH PARTITION. A foreign key that references one of its rows makes
     /// the command fail, and the error quotes the key.
-    fn detached(&mut self, parent: Option<&Relation>) {
+    fn record_detach_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let catalog = self.walk.resolver.catalog;
         let referred = catalog.keys(parent.oid).filter(|key| key.referenced == parent.oid);
@@ -167,12 +169,16 @@ impl DdlAnalyzer<'_, '_> {
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
-        self.walk.reads_rows(Some(parent), &columns);
+        self.walk.record_unmaskable_read(Some(parent), &columns);
     }
 
     /// Records the columns of existing rows that a subcommand reads.
-    fn rows_of_command(&mut self, found: Option<&Relation>, command: &mut pb::AlterTableCmd) {
-        if is_quiet(command.subtype()) {
+    fn record_subcommand_reads(
+        &mut self,
+        found: Option<&Relation>,
+        command: &mut pb::AlterTableCmd,
+    ) {
+        if reads_no_row_values(command.subtype()) {
             return;
         }
         let is_type = command.subtype() == T::AtAlterColumnType;
@@ -195,6 +201,6 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         };
         let read = read.unwrap_or_else(|| all_columns(found));
-        self.walk.reads_rows(found, &read);
+        self.walk.record_unmaskable_read(found, &read);
     }
 }

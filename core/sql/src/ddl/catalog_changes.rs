@@ -13,12 +13,12 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{RenamedRelation, SessionEffect};
 use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind as Kind};
 
-use super::definitions::{new_column, range_parts};
+use super::definitions::{column_from_definition, multirange_name};
 use crate::analyzer::{
     Analyzer, ClauseContext, DdlAnalyzer, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
 use crate::names::overlay::{CreatedRelation, RowOrigin, creation_schema};
-use crate::names::scope::{all_columns, family};
+use crate::names::scope::{all_columns, inheritance_family};
 use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::resolve::qualify;
 use crate::syntax_tree::nodes::is_relation;
@@ -26,136 +26,145 @@ use crate::syntax_tree::parse;
 
 impl DdlAnalyzer<'_, '_> {
     /// Analyses ALTER … RENAME.
-    pub(crate) fn rename(&mut self, rename: &pb::RenameStmt) {
+    pub(crate) fn analyze_rename(&mut self, rename: &pb::RenameStmt) {
         let Analyzer { collector, clause, .. } = self.walk;
         use pb::ObjectType as O;
-        collector.kind(Kind::Alter, clause);
-        collector.named(rename.object.as_deref());
+        collector.add_kind(Kind::Alter, clause);
+        collector.record_object_name(rename.object.as_deref());
         collector.facts.defines.insert(rename.newname.clone());
         // A schema of the search path, or a temporary relation.
-        collector.effect(SessionEffect::Names);
+        collector.add_effect(SessionEffect::Names);
         match rename.rename_type() {
             kind @ O::ObjectIndex
-                if self.walk.script.is_index(
+                if self.walk.script.record_if_index(
                     kind,
                     rename.relation.as_ref(),
                     &self.walk.resolver,
                     &mut self.walk.collector,
                 ) =>
             {
-                self.walk.script.made.changed_names.insert(rename.newname.clone());
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.walk.script.created.changed_names.insert(rename.newname.clone());
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             O::ObjectIndex
             | O::ObjectTable
             | O::ObjectView
             | O::ObjectMatview
             | O::ObjectForeignTable
-            | O::ObjectSequence => self.rename_relation(rename),
-            O::ObjectColumn => self.rename_column(rename),
+            | O::ObjectSequence => self.track_relation_rename(rename),
+            O::ObjectColumn => self.track_column_rename(rename),
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
-                self.altered(rename.relation.as_ref(), false);
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.record_altered(rename.relation.as_ref(), false);
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             O::ObjectFunction | O::ObjectProcedure | O::ObjectRoutine | O::ObjectAggregate => {
-                self.walk.script.made_functions.insert(rename.newname.clone());
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.walk.script.created_functions.insert(rename.newname.clone());
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             kind => {
                 // A composite type is a relation.
                 if kind == O::ObjectType {
-                    self.walk.script.made.changed_names.insert(rename.newname.clone());
+                    self.walk.script.created.changed_names.insert(rename.newname.clone());
                 }
                 if kind == O::ObjectSchema {
-                    self.walk.script.moves_schema(
+                    self.walk.script.record_schema_move(
                         &rename.subname,
                         &rename.newname,
                         &self.walk.resolver,
                         &mut self.walk.collector,
                     );
                 }
-                self.altered(rename.relation.as_ref(), true);
-                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+                self.record_altered(rename.relation.as_ref(), true);
+                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
         }
     }
 
-    fn rename_relation(&mut self, rename: &pb::RenameStmt) {
+    fn track_relation_rename(&mut self, rename: &pb::RenameStmt) {
         let Some(relation) = rename.relation.as_ref() else {
             return self
                 .walk
                 .script
-                .definitions_change(&mut self.walk.collector, &self.walk.clause);
+                .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
         };
         // In a function body, later statements would read under the new name.
-        let found = self.altered(Some(relation), self.walk.clause.in_body);
+        let found = self.record_altered(Some(relation), self.walk.clause.in_body);
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let schema = relation.schemaname.as_str();
-        script.made.changed_names.insert(rename.newname.clone());
+        script.created.changed_names.insert(rename.newname.clone());
         match found {
             Some(found) => {
-                script.moves(&found, &found.schema, &rename.newname, collector);
-                let alone = family(resolver.catalog, &found, false).len() == 1;
+                script.record_relation_move(&found, &found.schema, &rename.newname, collector);
+                let alone = inheritance_family(resolver.catalog, &found, false).len() == 1;
                 if !alone || found.kind != RelationKind::Table {
-                    return script.definitions_change(collector, clause);
+                    return script.invalidate_catalog(collector, clause);
                 }
                 // Names that the new name may shadow become unknown.
-                let own = CreatedRelation { content: RowOrigin::Unsure, hooked: true };
+                let own = CreatedRelation { content: RowOrigin::Unsure, has_write_hooks: true };
                 let taken = resolver.names.resolve(resolver.catalog, schema, &rename.newname);
                 if taken != ResolvedRelation::Unknown {
-                    script.made.insert(&found.schema, &rename.newname, own);
+                    script.created.insert(&found.schema, &rename.newname, own);
                 }
-                collector.covers(&found.schema, &rename.newname, resolver, clause);
+                collector.record_shadowing(&found.schema, &rename.newname, resolver, clause);
                 let renamed = Relation { name: rename.newname.clone(), ..found };
-                script.changed(renamed.oid, Some(renamed), resolver, clause);
+                script.update_overlay(renamed.oid, Some(renamed), resolver, clause);
             }
             None => match forget_created(script, schema, &relation.relname, resolver) {
-                Some((schema, made)) => script.made.insert(&schema, &rename.newname, made),
+                Some((schema, made)) => script.created.insert(&schema, &rename.newname, made),
                 None => {
-                    return script.definitions_change(collector, clause);
+                    return script.invalidate_catalog(collector, clause);
                 }
             },
         }
-        collector.definitions_grow(clause);
+        collector.record_additive_ddl(clause);
     }
 
-    fn rename_column(&mut self, rename: &pb::RenameStmt) {
+    fn track_column_rename(&mut self, rename: &pb::RenameStmt) {
         // In a function body, later statements would read under the new name.
-        let Some(found) = self.altered(rename.relation.as_ref(), self.walk.clause.in_body) else {
+        let Some(found) = self.record_altered(rename.relation.as_ref(), self.walk.clause.in_body)
+        else {
             // The columns of a relation that this query string created are not tracked.
-            return self.walk.collector.definitions_grow(&self.walk.clause);
+            return self.walk.collector.record_additive_ddl(&self.walk.clause);
         };
-        let members: Vec<Relation> =
-            family(self.walk.resolver.catalog, &found, false).into_iter().cloned().collect();
+        let members: Vec<Relation> = inheritance_family(self.walk.resolver.catalog, &found, false)
+            .into_iter()
+            .cloned()
+            .collect();
         let holds_rows =
             |of: &Relation| matches!(of.kind, RelationKind::Table | RelationKind::PartitionedTable);
         if !members.iter().all(holds_rows) {
-            self.walk.reads_rows(Some(&found), &all_columns(Some(&found)));
+            self.walk.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
             return self
                 .walk
                 .script
-                .definitions_change(&mut self.walk.collector, &self.walk.clause);
+                .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
         }
         let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.walk;
-        resolver.refuse_new_column(&found, &rename.newname, rewriter);
-        members.iter().for_each(|m| collector.moves_column(m, &rename.subname, &rename.newname));
+        resolver.refuse_new_masked_column(&found, &rename.newname, rewriter);
+        members
+            .iter()
+            .for_each(|m| collector.record_column_move(m, &rename.subname, &rename.newname));
         if members.len() > 1 {
-            return script.definitions_change(collector, clause);
+            return script.invalidate_catalog(collector, clause);
         }
         let mut renamed = found;
         for column in renamed.columns.iter_mut().filter(|c| c.name == rename.subname) {
             column.name.clone_from(&rename.newname);
         }
-        script.changed(renamed.oid, Some(renamed), resolver, clause);
-        collector.definitions_grow(clause);
+        script.update_overlay(renamed.oid, Some(renamed), resolver, clause);
+        collector.record_additive_ddl(clause);
     }
 
     /// Records the effect of one ALTER TABLE subcommand on the catalog.
-    pub(crate) fn alter_command(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
+    pub(crate) fn track_alter_subcommand(
+        &mut self,
+        relation: &pb::RangeVar,
+        command: &pb::AlterTableCmd,
+    ) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         use pb::AlterTableType as T;
         if command.behavior() == pb::DropBehavior::DropCascade {
-            return script.definitions_change(collector, clause);
+            return script.invalidate_catalog(collector, clause);
         }
         let found =
             match resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname)
@@ -165,10 +174,12 @@ impl DdlAnalyzer<'_, '_> {
             };
         match command.subtype() {
             T::AtAddColumn | T::AtDropColumn => match found {
-                Some(found) => self.alter_columns(found, command),
-                None => collector.definitions_grow(clause),
+                Some(found) => self.track_column_change(found, command),
+                None => collector.record_additive_ddl(clause),
             },
-            T::AtAttachPartition => script.attach(command, resolver, collector, clause),
+            T::AtAttachPartition => {
+                script.track_attach_partition(command, resolver, collector, clause)
+            }
             T::AtAddConstraint
             | T::AtDropConstraint
             | T::AtValidateConstraint
@@ -197,16 +208,16 @@ impl DdlAnalyzer<'_, '_> {
             | T::AtReplicaIdentity
             | T::AtAddIdentity
             | T::AtSetIdentity
-            | T::AtDropIdentity => collector.definitions_grow(clause),
-            _ => script.definitions_change(collector, clause),
+            | T::AtDropIdentity => collector.record_additive_ddl(clause),
+            _ => script.invalidate_catalog(collector, clause),
         }
     }
 
-    fn alter_columns(&mut self, mut found: Relation, command: &pb::AlterTableCmd) {
+    fn track_column_change(&mut self, mut found: Relation, command: &pb::AlterTableCmd) {
         let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.walk;
         let plain = matches!(found.kind, RelationKind::Table | RelationKind::PartitionedTable);
         if !plain || !resolver.catalog.children(found.oid).is_empty() {
-            return script.definitions_change(collector, clause);
+            return script.invalidate_catalog(collector, clause);
         }
         let definition = command.def.as_deref().and_then(|d| d.node.as_ref());
         match (command.subtype(), definition) {
@@ -215,22 +226,22 @@ impl DdlAnalyzer<'_, '_> {
             }
             (_, Some(NodeEnum::ColumnDef(column))) => {
                 if found.column(&column.colname).is_none() {
-                    resolver.refuse_new_column(&found, &column.colname, rewriter);
-                    found.columns.push(new_column(&found, column));
+                    resolver.refuse_new_masked_column(&found, &column.colname, rewriter);
+                    found.columns.push(column_from_definition(&found, column));
                 }
             }
             _ => {
-                return script.definitions_change(collector, clause);
+                return script.invalidate_catalog(collector, clause);
             }
         }
-        script.changed(found.oid, Some(found), resolver, clause);
-        collector.definitions_grow(clause);
+        script.update_overlay(found.oid, Some(found), resolver, clause);
+        collector.record_additive_ddl(clause);
     }
 }
 
 impl ScriptEffects {
     /// Records a new relation. `if_absent` is true for IF NOT EXISTS.
-    pub(crate) fn define(
+    pub(crate) fn record_new_relation(
         &mut self,
         relation: &pb::RangeVar,
         if_absent: bool,
@@ -242,21 +253,21 @@ impl ScriptEffects {
         let dot = if relation.schemaname.is_empty() { "" } else { "." };
         let name = format!("{}{dot}{}", relation.schemaname, relation.relname);
         collector.facts.defines.insert(name);
-        if clause.planning {
+        if clause.is_plan_only {
             return;
         }
-        collector.effect(SessionEffect::Definitions);
+        collector.add_effect(SessionEffect::Definitions);
         let temporary = relation.relpersistence == "t";
         qualify::refuse_numbered_temporary(collector, &relation.schemaname);
-        let sure = !self.names_changed && !self.schema_made && !self.definitions_changed;
+        let sure = !self.names_changed && !self.creates_schema && !self.definitions_changed;
         let schema = creation_schema(&resolver.names, &relation.schemaname, temporary, sure);
-        self.made.changes_permanent |= schema != "pg_temp";
+        self.created.changes_permanent |= schema != "pg_temp";
         if relation.schemaname.is_empty() && !temporary {
-            qualify::at(resolver, relation.location, &schema, self, clause);
+            qualify::add_qualifier(resolver, relation.location, &schema, self, clause);
         }
         if schema == "pg_temp" || schema.is_empty() {
             // Names that the relation may shadow become unknown: see `resolve`.
-            collector.effect(SessionEffect::Names);
+            collector.add_effect(SessionEffect::Names);
         }
         // The contents of the session's temporary schema are known exactly, because no other
         // session writes there.
@@ -268,116 +279,124 @@ impl ScriptEffects {
         if if_absent && is_there {
             // An index or a sequence of this name may have gone with its table or column.
             if told && collector.facts.statements > 1 {
-                self.made.changed_names.insert(relation.relname.clone());
+                self.created.changed_names.insert(relation.relname.clone());
             }
             return;
         }
-        self.made.changed_names.insert(relation.relname.clone());
+        self.created.changed_names.insert(relation.relname.clone());
         let content = if if_absent && !told { RowOrigin::Unsure } else { RowOrigin::Own };
         // If a view of this name is still there after all, IF NOT EXISTS leaves it in place.
-        let was_hooked = self.made.was_hooked(&relation.relname)
-            || resolver.names.temp_active.contains(&relation.relname);
+        let was_hooked = self.created.had_write_hooks(&relation.relname)
+            || resolver.names.temp_with_code.contains(&relation.relname);
         let hooked = hooked || if_absent && was_hooked;
-        self.made.insert(&schema, &relation.relname, CreatedRelation { content, hooked });
-        collector.covers(&schema, &relation.relname, resolver, clause);
+        self.created.insert(
+            &schema,
+            &relation.relname,
+            CreatedRelation { content, has_write_hooks: hooked },
+        );
+        collector.record_shadowing(&schema, &relation.relname, resolver, clause);
     }
 
     /// Returns the relation created by this query string that a name may refer to.
-    pub(crate) fn made(
+    pub(crate) fn find_created(
         &self,
         schema: &str,
         name: &str,
         resolver: &NameResolver<'_>,
     ) -> Option<CreatedRelation> {
-        if self.made.is_empty() {
+        if self.created.is_empty() {
             return None;
         }
-        let path = known_path(&resolver.names, self.names_changed || self.schema_made);
-        self.made.get(schema, name, path.as_deref())
+        let path = known_search_path(&resolver.names, self.names_changed || self.creates_schema);
+        self.created.get(schema, name, path.as_deref())
     }
 
     /// Returns the schema of the relation created by this query string that an unqualified name
     /// refers to.
-    pub(crate) fn made_schema(&self, name: &str, resolver: &NameResolver<'_>) -> Option<String> {
-        if self.made.is_empty() {
+    pub(crate) fn schema_of_created(
+        &self,
+        name: &str,
+        resolver: &NameResolver<'_>,
+    ) -> Option<String> {
+        if self.created.is_empty() {
             return None;
         }
-        let path = known_path(&resolver.names, self.names_changed || self.schema_made);
-        self.made.schema_of(name, path.as_deref()).map(str::to_owned)
+        let path = known_search_path(&resolver.names, self.names_changed || self.creates_schema);
+        self.created.schema_of(name, path.as_deref()).map(str::to_owned)
     }
 
     /// Records a read of a relation that this query string created.
-    pub(crate) fn read_made(
+    pub(crate) fn record_created_read(
         &self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
-        let made = self.made(&relation.schemaname, &relation.relname, resolver);
+        let made = self.find_created(&relation.schemaname, &relation.relname, resolver);
         if made.is_some_and(|m| m.content == RowOrigin::Unsure) {
-            collector.opaque(OpaqueReason::UnknownRelation(relation.relname.clone()));
+            collector.mark_opaque(OpaqueReason::UnknownRelation(relation.relname.clone()));
         }
     }
 
     /// Records a write to a relation that this query string created.
-    pub(crate) fn write_made(
+    pub(crate) fn record_created_write(
         &self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
-        let made = self.made(&relation.schemaname, &relation.relname, resolver);
-        if made.is_some_and(|m| m.hooked) {
+        let made = self.find_created(&relation.schemaname, &relation.relname, resolver);
+        if made.is_some_and(|m| m.has_write_hooks) {
             let name = format!("view definition or triggers of {}", relation.relname);
-            collector.opaque(OpaqueReason::UntrustedFunction(name));
+            collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
         }
     }
 
     /// Returns true if an earlier statement of the query string changed name resolution or any
     /// definition.
-    pub(crate) fn has_changed(&self, resolver: &NameResolver<'_>) -> bool {
-        self.names_changed || self.has_defined(resolver)
+    pub(crate) fn has_stale_resolution(&self, resolver: &NameResolver<'_>) -> bool {
+        self.names_changed || self.has_earlier_ddl(resolver)
     }
 
     /// Returns true if an earlier statement of the query string created, altered or dropped
     /// anything.
-    pub(crate) fn has_defined(&self, resolver: &NameResolver<'_>) -> bool {
+    pub(crate) fn has_earlier_ddl(&self, resolver: &NameResolver<'_>) -> bool {
         self.definitions_changed
-            || self.schema_made
+            || self.creates_schema
             || self.dropped
-            || !self.made.is_empty()
-            || !self.made_functions.is_empty()
+            || !self.created.is_empty()
+            || !self.created_functions.is_empty()
             || resolver.catalog.has_changes()
     }
 
     /// Records a catalog change that cannot be tracked.
-    pub(crate) fn definitions_change(
+    pub(crate) fn invalidate_catalog(
         &mut self,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        if !clause.planning {
-            collector.effect(SessionEffect::Definitions);
+        if !clause.is_plan_only {
+            collector.add_effect(SessionEffect::Definitions);
             self.definitions_changed = true;
         }
     }
 
     /// Records that a new relation is modelled on `from`, and returns `from` if it is known.
-    pub(crate) fn copied(
+    pub(crate) fn record_template_table(
         &mut self,
         from: &pb::RangeVar,
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) -> Option<Relation> {
-        let found = collector.mention_one(from, resolver, self, clause);
-        self.takes_over(found.as_ref(), resolver, collector, clause);
+        let found = collector.record_relation_use(from, resolver, self, clause);
+        self.record_inherited_code(found.as_ref(), resolver, collector, clause);
         found
     }
 
     /// Records that another relation gets the defaults, checks and triggers of `from`, which cannot
     /// be tracked there.
-    pub(crate) fn takes_over(
+    pub(crate) fn record_inherited_code(
         &mut self,
         from: Option<&Relation>,
         resolver: &NameResolver<'_>,
@@ -385,26 +404,26 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         if from.is_some_and(|from| resolver.catalog.hooks(from.oid).next().is_some()) {
-            self.definitions_change(collector, clause);
+            self.invalidate_catalog(collector, clause);
         }
     }
 
     /// Records the new definition of a relation in the snapshot. `None` means that it was dropped.
-    fn changed(
+    fn update_overlay(
         &mut self,
         oid: u32,
         relation: Option<Relation>,
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) {
-        if !clause.planning && !resolver.catalog.change(oid, relation) {
+        if !clause.is_plan_only && !resolver.catalog.record_change(oid, relation) {
             self.definitions_changed = true;
         }
     }
 
     /// Analyses DDL that does not change the meaning of any name in the query string. Returns false
     /// for other statements.
-    pub(crate) fn simple_definition(
+    pub(crate) fn analyze_additive_ddl(
         &mut self,
         statement: &NodeEnum,
         resolver: &mut NameResolver<'_>,
@@ -414,45 +433,45 @@ impl ScriptEffects {
         match statement {
             // The elements of CREATE SCHEMA are separate statements, and are not handled here.
             NodeEnum::CreateSchemaStmt(create) if create.schema_elts.is_empty() => {
-                collector.new_schema(create, resolver, clause);
+                collector.record_new_schema(create, resolver, clause);
                 collector.facts.defines.insert(create.schemaname.clone());
-                self.schema_made = true;
+                self.creates_schema = true;
             }
             NodeEnum::CreateEnumStmt(create) => {
-                collector.kind(Kind::Create, clause);
-                collector.made_in(&create.type_name);
+                collector.add_kind(Kind::Create, clause);
+                collector.record_creation_schema(&create.type_name);
                 collector.facts.defines.insert(parse::strings(&create.type_name).join("."));
             }
             NodeEnum::CompositeTypeStmt(create) => {
-                collector.kind(Kind::Create, clause);
+                collector.add_kind(Kind::Create, clause);
                 if let Some(relation) = &create.typevar {
-                    self.define(relation, false, false, resolver, collector, clause);
+                    self.record_new_relation(relation, false, false, resolver, collector, clause);
                 }
             }
-            NodeEnum::CreateRangeStmt(create) if range_parts(&create.params).is_some() => {
-                collector.kind(Kind::Create, clause);
-                collector.made_in(&create.type_name);
+            NodeEnum::CreateRangeStmt(create) if multirange_name(&create.params).is_some() => {
+                collector.add_kind(Kind::Create, clause);
+                collector.record_creation_schema(&create.type_name);
                 collector.facts.defines.insert(parse::strings(&create.type_name).join("."));
                 // Each of the two types comes with functions of its name.
-                let multirange = range_parts(&create.params).flatten();
+                let multirange = multirange_name(&create.params).flatten();
                 if let Some(name) = parse::strings(&create.type_name).pop() {
-                    self.made_functions.insert(name.replacen("range", "multirange", 1));
-                    self.made_functions.insert(format!("{name}_multirange"));
-                    self.made_functions.insert(name);
+                    self.created_functions.insert(name.replacen("range", "multirange", 1));
+                    self.created_functions.insert(format!("{name}_multirange"));
+                    self.created_functions.insert(name);
                 }
-                self.made_functions.extend(multirange);
+                self.created_functions.extend(multirange);
             }
             NodeEnum::AlterEnumStmt(alter) => {
-                collector.kind(Kind::Alter, clause);
+                collector.add_kind(Kind::Alter, clause);
                 collector.facts.defines.insert(parse::strings(&alter.type_name).join("."));
             }
             _ => return false,
         }
-        collector.definitions_grow(clause);
+        collector.record_additive_ddl(clause);
         true
     }
 
-    pub(crate) fn drop(
+    pub(crate) fn analyze_drop(
         &mut self,
         drop: &pb::DropStmt,
         resolver: &mut NameResolver<'_>,
@@ -460,23 +479,33 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         use pb::ObjectType as O;
-        collector
-            .kind(if self.drops_own(drop, resolver) { Kind::Discard } else { Kind::Drop }, clause);
+        collector.add_kind(
+            if self.drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop },
+            clause,
+        );
         let cascade = drop.behavior() == pb::DropBehavior::DropCascade;
         let kind = drop.remove_type();
         // PostgreSQL resolves all names before it drops anything.
         let listed = drop.objects.iter().enumerate();
         let schemas: Vec<_> = listed
             .map(|(at, it)| {
-                qualify::listed_object(resolver, at, kind, Some(it), self, collector, clause)
+                qualify::qualify_listed_object(
+                    resolver,
+                    at,
+                    kind,
+                    Some(it),
+                    self,
+                    collector,
+                    clause,
+                )
             })
             .collect();
         for (object, schema) in drop.objects.iter().zip(schemas) {
-            collector.named(Some(object));
+            collector.record_object_name(Some(object));
             if let (true, Some(NodeEnum::List(list))) = (is_relation(kind), &object.node) {
                 let name = parse::strings(&list.items);
                 match name.as_slice() {
-                    [name] => self.drop_relation(
+                    [name] => self.track_relation_drop(
                         &schema.unwrap_or_default(),
                         name,
                         cascade,
@@ -485,17 +514,17 @@ impl ScriptEffects {
                         clause,
                     ),
                     [.., schema, name] => {
-                        self.drop_relation(schema, name, cascade, resolver, collector, clause)
+                        self.track_relation_drop(schema, name, cascade, resolver, collector, clause)
                     }
                     [] => {}
                 }
             } else if cascade {
                 // Any dependent object is dropped too.
-                self.definitions_change(collector, clause);
+                self.invalidate_catalog(collector, clause);
             }
             if let (O::ObjectSchema, Some(NodeEnum::String(schema))) = (kind, &object.node) {
                 let members = resolver.catalog.relations().filter(|it| it.schema == schema.sval);
-                self.made.changed_names.extend(members.map(|it| it.name.clone()));
+                self.created.changed_names.extend(members.map(|it| it.name.clone()));
             }
         }
         let followed = is_relation(kind)
@@ -511,16 +540,16 @@ impl ScriptEffects {
                     | O::ObjectSchema
                     | O::ObjectStatisticExt
             );
-        self.dropped |= !clause.planning;
-        collector.effect(SessionEffect::Names);
+        self.dropped |= !clause.is_plan_only;
+        collector.add_effect(SessionEffect::Names);
         if followed {
-            collector.definitions_grow(clause)
+            collector.record_additive_ddl(clause)
         } else {
-            self.definitions_change(collector, clause)
+            self.invalidate_catalog(collector, clause)
         }
     }
 
-    fn drop_relation(
+    fn track_relation_drop(
         &mut self,
         schema: &str,
         name: &str,
@@ -532,31 +561,31 @@ impl ScriptEffects {
         qualify::refuse_numbered_temporary(collector, schema);
         let found = resolver.names.resolve(resolver.catalog, schema, name);
         let moved = self.names_changed && schema.is_empty();
-        if clause.planning {
+        if clause.is_plan_only {
             return;
         }
-        let made = self.made(schema, name, resolver).is_some();
+        let made = self.find_created(schema, name, resolver).is_some();
         if moved || self.definitions_changed || (made && found != ResolvedRelation::Unknown) {
-            collector.meaning_changed(name);
+            collector.record_stale_name(name);
         }
         match found {
             ResolvedRelation::Relation(found) => {
                 // Dropping a view does not write its base relation.
-                collector.note_write(found, &all_columns(Some(found)));
+                collector.record_single_write(found, &all_columns(Some(found)));
                 // Stored code may find another relation of this name from now on.
-                self.made.changed_names.insert(found.name.clone());
+                self.created.changed_names.insert(found.name.clone());
                 if cascade || !resolver.catalog.children(found.oid).is_empty() {
-                    self.definitions_change(collector, clause);
+                    self.invalidate_catalog(collector, clause);
                 }
-                self.changed(found.oid, None, resolver, clause);
+                self.update_overlay(found.oid, None, resolver, clause);
             }
-            ResolvedRelation::Temporary if cascade => self.definitions_change(collector, clause),
+            ResolvedRelation::Temporary if cascade => self.invalidate_catalog(collector, clause),
             ResolvedRelation::Temporary => {
                 resolver.names.to_mut().temp_relations.retain(|t| t != name)
             }
             ResolvedRelation::Unknown if made => {
                 if cascade || forget_created(self, schema, name, resolver).is_none() {
-                    self.definitions_change(collector, clause);
+                    self.invalidate_catalog(collector, clause);
                 }
             }
             ResolvedRelation::System(_) | ResolvedRelation::Unknown => {}
@@ -564,7 +593,7 @@ impl ScriptEffects {
     }
 
     /// Records that a relation gets a new name or schema. The policy gate carries its masks over.
-    pub(crate) fn moves(
+    pub(crate) fn record_relation_move(
         &mut self,
         relation: &Relation,
         schema: &str,
@@ -572,7 +601,7 @@ impl ScriptEffects {
         collector: &mut FactCollector,
     ) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
-        self.made.changed_names.insert(name.clone());
+        self.created.changed_names.insert(name.clone());
         let columns = BTreeMap::new();
         collector.facts.defined.moves.insert(RenamedRelation {
             oid: relation.oid,
@@ -583,7 +612,7 @@ impl ScriptEffects {
     }
 
     /// Records that all relations of a schema move when the schema is renamed.
-    fn moves_schema(
+    fn record_schema_move(
         &mut self,
         from: &str,
         to: &str,
@@ -592,14 +621,14 @@ impl ScriptEffects {
     ) {
         let members: Vec<&Relation> =
             resolver.catalog.relations().filter(|relation| relation.schema == from).collect();
-        members
-            .into_iter()
-            .for_each(|relation| self.moves(relation, to, &relation.name, collector));
+        members.into_iter().for_each(|relation| {
+            self.record_relation_move(relation, to, &relation.name, collector)
+        });
     }
 
     /// Tracks ATTACH PARTITION. A partition that this query string created holds nothing that the
     /// parent's masks would hide.
-    fn attach(
+    fn track_attach_partition(
         &mut self,
         command: &pb::AlterTableCmd,
         resolver: &NameResolver<'_>,
@@ -610,70 +639,72 @@ impl ScriptEffects {
             Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref(),
             _ => None,
         });
-        let made = child.and_then(|c| self.made(&c.schemaname, &c.relname, resolver));
+        let made = child.and_then(|c| self.find_created(&c.schemaname, &c.relname, resolver));
         let unknown = child.is_some_and(|c| {
             resolver.names.resolve(resolver.catalog, &c.schemaname, &c.relname)
                 == ResolvedRelation::Unknown
         });
         match made {
-            Some(CreatedRelation { content: RowOrigin::Own, hooked: false }) if unknown => {
-                collector.definitions_grow(clause);
+            Some(CreatedRelation { content: RowOrigin::Own, has_write_hooks: false })
+                if unknown =>
+            {
+                collector.record_additive_ddl(clause);
             }
-            _ => self.definitions_change(collector, clause),
+            _ => self.invalidate_catalog(collector, clause),
         }
     }
 
     /// Records that writes to a relation run a trigger from now on.
-    pub(crate) fn defined_trigger(
+    pub(crate) fn record_new_trigger(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        self.made.hook(&relation.schemaname, &relation.relname);
+        self.created.mark_write_hook(&relation.schemaname, &relation.relname);
         let found =
             resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
         if let ResolvedRelation::Relation(found) = found {
             // The new trigger is not analysed, so any later use of the relation is unknown.
-            let hidden = CreatedRelation { content: RowOrigin::Unsure, hooked: true };
-            for member in family(resolver.catalog, found, false) {
-                self.made.insert(&member.schema, &member.name, hidden);
+            let hidden = CreatedRelation { content: RowOrigin::Unsure, has_write_hooks: true };
+            for member in inheritance_family(resolver.catalog, found, false) {
+                self.created.insert(&member.schema, &member.name, hidden);
             }
         }
-        collector.definitions_grow(clause);
+        collector.record_additive_ddl(clause);
     }
 }
 
 impl FactCollector {
     /// Records a catalog change that does not affect the names in this query string.
-    pub(crate) fn definitions_grow(&mut self, clause: &ClauseContext) {
-        if !clause.planning {
-            self.effect(SessionEffect::Definitions);
+    pub(crate) fn record_additive_ddl(&mut self, clause: &ClauseContext) {
+        if !clause.is_plan_only {
+            self.add_effect(SessionEffect::Definitions);
         }
     }
 
     /// Marks a temporary table that inherits as opaque. A write to the parent also changes its
     /// temporary children, which only their session can see.
-    pub(crate) fn temporary_child(&mut self, create: &pb::CreateStmt) {
+    pub(crate) fn check_temp_inheritance(&mut self, create: &pb::CreateStmt) {
         let is_temporary = create.relation.as_ref().is_some_and(|r| {
             r.relpersistence == "t"
                 || r.schemaname == "pg_temp"
                 || r.schemaname.starts_with("pg_temp_")
         });
         if is_temporary && !create.inh_relations.is_empty() {
-            self.temporary_inherits();
+            self.refuse_temp_inheritance();
         }
     }
 
-    pub(crate) fn temporary_inherits(&mut self) {
+    pub(crate) fn refuse_temp_inheritance(&mut self) {
         let why =
             "a temporary table cannot inherit from another table; use LIKE, or make it permanent";
-        self.opaque(OpaqueReason::Session(why.to_owned()));
+        self.mark_opaque(OpaqueReason::Session(why.to_owned()));
     }
 
     /// Records that a column is renamed.
-    fn moves_column(&mut self, relation: &Relation, from: &str, to: &str) {
+    fn record_column_move(&mut self, relation: &Relation, from: &str, to: &str) {
         self.facts.defined.moves.insert(RenamedRelation {
             oid: relation.oid,
             schema: relation.schema.clone(),
@@ -686,19 +717,19 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Refuses a new column whose name already has a mask, because the column's type is unknown to
     /// the mask.
-    fn refuse_new_column(
+    fn refuse_new_masked_column(
         &self,
         relation: &Relation,
         column: &str,
         rewriter: &mut MaskRewriter<'_>,
     ) {
         let Some(masks) = rewriter.masks else { return };
-        let members = family(self.catalog, relation, false);
+        let members = inheritance_family(self.catalog, relation, false);
         let masked = |r: &&Relation| {
             masks.relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
         };
         if members.iter().any(masked) {
-            rewriter.refuse(format!(
+            rewriter.refuse_rewrite(format!(
                 "{}.{column}: a new column cannot take the name of a masked column",
                 relation.name
             ));
@@ -706,8 +737,8 @@ impl NameResolver<'_> {
     }
 }
 
-fn known_path(names: &NameContext, has_changed: bool) -> Option<Vec<&str>> {
-    (!has_changed).then(|| names.path().collect())
+fn known_search_path(names: &NameContext, has_changed: bool) -> Option<Vec<&str>> {
+    (!has_changed).then(|| names.effective_path().collect())
 }
 
 /// Removes the created relation that a name refers to, and returns it with its schema.
@@ -717,8 +748,8 @@ fn forget_created(
     name: &str,
     resolver: &NameResolver<'_>,
 ) -> Option<(String, CreatedRelation)> {
-    let path = known_path(&resolver.names, script.names_changed || script.schema_made);
-    script.made.remove(schema, name, path.as_deref())
+    let path = known_search_path(&resolver.names, script.names_changed || script.creates_schema);
+    script.created.remove(schema, name, path.as_deref())
 }
 
 /// Returns the columns that a constraint reads, or `None` if the statement does not list them.

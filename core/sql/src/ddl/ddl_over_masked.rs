@@ -9,50 +9,58 @@ use writ_model::{OpaqueReason, Relation, RelationKind};
 
 use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector};
-use crate::ddl::implicit_alter::is_total;
+use crate::ddl::implicit_alter::is_infallible;
 use crate::mask_sql::mask;
 
 impl Analyzer<'_> {
     /// Runs `work` with `what` as the use of the data that is read.
-    pub(crate) fn keeping(&mut self, what: DataRetention, work: impl FnOnce(&mut Self)) {
-        let before = std::mem::replace(&mut self.clause.keeping, what);
+    pub(crate) fn with_retention(&mut self, what: DataRetention, work: impl FnOnce(&mut Self)) {
+        let before = std::mem::replace(&mut self.clause.retention, what);
         work(self);
-        self.clause.keeping = before;
+        self.clause.retention = before;
     }
 
     /// Refuses the rewrite where one of `columns` is masked, or where the relation is a view that
     /// shows masked columns.
-    pub(crate) fn refuse_masked(&mut self, relation: &Relation, columns: &[String], why: &str) {
+    pub(crate) fn refuse_if_masked(&mut self, relation: &Relation, columns: &[String], why: &str) {
         let Self { resolver, collector, code, rewriter, clause, .. } = self;
         let Some(masks) = rewriter.masks else { return };
-        let masked = mask::of(resolver.catalog, masks, relation, false);
+        let masked = mask::for_relation(resolver.catalog, masks, relation, false);
         let view = relation.definition.is_some()
-            && resolver.view_reaches(relation, masks, code)
+            && resolver.view_exposes_masked(relation, masks, code)
             && (relation.kind == RelationKind::View
-                || resolver.closed_store(relation, masks, code));
+                || resolver.must_refuse_matview(relation, masks, code));
         let columns: Vec<String> =
             columns.iter().filter(|c| masked.contains_key(*c)).cloned().collect();
-        if (view || !columns.is_empty()) && !collector.may_define(relation, clause) {
-            rewriter.refuse(format!("{}.{}: {why}", relation.schema, relation.name));
+        if (view || !columns.is_empty()) && !collector.record_masked_definition(relation, clause) {
+            rewriter.refuse_rewrite(format!("{}.{}: {why}", relation.schema, relation.name));
         }
     }
 
     /// Records that a definition reads rows in a way that no rewrite can mask.
-    pub(crate) fn reads_rows(&mut self, relation: Option<&Relation>, columns: &[String]) {
+    pub(crate) fn record_unmaskable_read(
+        &mut self,
+        relation: Option<&Relation>,
+        columns: &[String],
+    ) {
         let Some(relation) = relation else { return };
-        self.collector.read(relation, columns, false, &self.resolver, &self.clause);
-        self.refuse_masked(relation, columns, "a definition reads masked columns");
+        self.collector.record_read(relation, columns, false, &self.resolver, &self.clause);
+        self.refuse_if_masked(relation, columns, "a definition reads masked columns");
     }
 }
 
 impl FactCollector {
     /// Records that a definition reads masked columns of a relation. Returns true if that can be
     /// approved.
-    pub(crate) fn may_define(&mut self, relation: &Relation, clause: &ClauseContext) -> bool {
-        let may = !clause.in_body && clause.keeping == DataRetention::Code;
+    pub(crate) fn record_masked_definition(
+        &mut self,
+        relation: &Relation,
+        clause: &ClauseContext,
+    ) -> bool {
+        let may = !clause.in_body && clause.retention == DataRetention::Code;
         if may {
             let name = format!("{}.{}", relation.schema, relation.name);
-            self.defined_over.insert(OpaqueReason::Replacement(name));
+            self.masked_definitions.insert(OpaqueReason::Replacement(name));
         }
         may
     }
@@ -61,18 +69,19 @@ impl FactCollector {
 impl DataRetention {
     /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
     /// error would quote the value.
-    pub(crate) fn of<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
-        if expressions.all(is_total) { Self::Code } else { Self::Rows }
+    pub(crate) fn for_expressions<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
+        if expressions.all(is_infallible) { Self::Code } else { Self::Rows }
     }
 
     /// Classifies a column or constraint that is added to a table.
-    pub(crate) fn of_element(element: Option<&Node>) -> Self {
+    pub(crate) fn for_table_element(element: Option<&Node>) -> Self {
         match element.and_then(|element| element.node.as_ref()) {
-            Some(NodeEnum::Constraint(added)) => {
-                Self::of([&added.raw_expr, &added.where_clause].into_iter().flatten().map(|e| &**e))
-            }
+            Some(NodeEnum::Constraint(added)) => Self::for_expressions(
+                [&added.raw_expr, &added.where_clause].into_iter().flatten().map(|e| &**e),
+            ),
             Some(NodeEnum::ColumnDef(column)) => {
-                let mut parts = column.constraints.iter().map(|part| Self::of_element(Some(part)));
+                let mut parts =
+                    column.constraints.iter().map(|part| Self::for_table_element(Some(part)));
                 if parts.all(|part| part == Self::Code) { Self::Code } else { Self::Rows }
             }
             _ => Self::Rows,

@@ -5,7 +5,7 @@ use writ_model::{Column, Relation};
 
 use crate::syntax_tree::parse;
 
-pub(super) fn new_column(relation: &Relation, column: &pb::ColumnDef) -> Column {
+pub(super) fn column_from_definition(relation: &Relation, column: &pb::ColumnDef) -> Column {
     let last = relation.columns.iter().map(|c| c.number).max().unwrap_or_default();
     let generated = |n: &Node| match &n.node {
         Some(NodeEnum::Constraint(c)) => c.contype() == pb::ConstrType::ConstrGenerated,
@@ -24,7 +24,7 @@ pub(super) fn new_column(relation: &Relation, column: &pb::ColumnDef) -> Column 
 
 /// Returns the multirange type name of a new range type, if one is given. The outer `None` means
 /// that the type may have its own code.
-pub(super) fn range_parts(parameters: &[Node]) -> Option<Option<String>> {
+pub(super) fn multirange_name(parameters: &[Node]) -> Option<Option<String>> {
     let mut multirange = None;
     for parameter in parameters {
         let Some(NodeEnum::DefElem(parameter)) = &parameter.node else { return None };

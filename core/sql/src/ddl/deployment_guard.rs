@@ -23,7 +23,7 @@ pub struct DestroyedData(pub BTreeMap<(u32, i16), String>);
 impl DestroyedData {
     /// Returns a query whose only value is true if any of them holds data, or may. It does not fail if one is gone.
     #[must_use]
-    pub fn data_query(&self) -> String {
+    pub fn has_data_query(&self) -> String {
         let rows: Vec<String> =
             self.0.keys().map(|(oid, column)| format!("({oid}, {column})")).collect();
         format!(
@@ -62,7 +62,7 @@ pub fn guarded_effects(
     if shortened.is_some() && !may_be_guarded(text) {
         return Ok(GuardedEffects::default());
     }
-    parse::with_stack(text, 0, || {
+    parse::with_enough_stack(text, 0, || {
         let tree = parse::parse(text)?;
         let mut scan = GuardScan {
             catalog,
@@ -76,7 +76,7 @@ pub fn guarded_effects(
         tree.stmts
             .iter()
             .filter_map(|raw| raw.stmt.as_deref()?.node.as_ref())
-            .for_each(|it| scan.statement(it));
+            .for_each(|it| scan.scan_statement(it));
         scan.found.changes_privileges &= !allowance.may_grant;
         Ok(Some(scan.found))
     })
@@ -112,15 +112,17 @@ fn is_table(relation: &&Relation) -> bool {
 }
 
 impl<'c> GuardScan<'c> {
-    fn statement(&mut self, statement: &NodeEnum) {
+    fn scan_statement(&mut self, statement: &NodeEnum) {
         use NodeEnum as N;
         match statement {
-            N::DropStmt(it) => it.objects.iter().for_each(|object| self.drop_object(it, object)),
-            N::TruncateStmt(it) => self.truncate(it),
-            N::AlterTableStmt(it) => self.alter_table(it),
-            N::RenameStmt(it) => self.rename(it),
+            N::DropStmt(it) => {
+                it.objects.iter().for_each(|object| self.scan_dropped_object(it, object))
+            }
+            N::TruncateStmt(it) => self.scan_truncate(it),
+            N::AlterTableStmt(it) => self.scan_alter_table(it),
+            N::RenameStmt(it) => self.track_rename(it),
             N::AlterObjectSchemaStmt(it) => {
-                let moved = self.tables_of(it.relation.as_ref());
+                let moved = self.range_var_tables(it.relation.as_ref());
                 self.renamed
                     .extend(moved.into_iter().map(|table| (table.name.clone(), table, None)));
             }
@@ -134,7 +136,7 @@ impl<'c> GuardScan<'c> {
                 .schema_elts
                 .iter()
                 .filter_map(|it| it.node.as_ref())
-                .for_each(|it| self.statement(it)),
+                .for_each(|it| self.scan_statement(it)),
             N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.found.changes_privileges = true,
             N::CopyStmt(it) => self.found.is_unbounded |= !it.filename.is_empty(),
             N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
@@ -142,7 +144,7 @@ impl<'c> GuardScan<'c> {
             }
             other => {
                 self.found.changes_privileges |= matches!(
-                    statement_kinds::plain(other),
+                    statement_kinds::rowless_statement_kind(other),
                     Some(StatementKind::Role | StatementKind::Grant)
                 );
             }
@@ -150,7 +152,7 @@ impl<'c> GuardScan<'c> {
     }
 
     /// Returns the existing tables that a name may refer to.
-    fn tables(&self, schema: &str, name: &str) -> Vec<&'c Relation> {
+    fn candidate_tables(&self, schema: &str, name: &str) -> Vec<&'c Relation> {
         let mut found: Vec<&Relation> = match schema {
             "" if self.temporary.contains(name) => Vec::new(),
             "" if self.is_path_known => {
@@ -169,17 +171,17 @@ impl<'c> GuardScan<'c> {
         found
     }
 
-    fn tables_of(&self, relation: Option<&pb::RangeVar>) -> Vec<&'c Relation> {
-        relation.map(|it| self.tables(&it.schemaname, &it.relname)).unwrap_or_default()
+    fn range_var_tables(&self, relation: Option<&pb::RangeVar>) -> Vec<&'c Relation> {
+        relation.map(|it| self.candidate_tables(&it.schemaname, &it.relname)).unwrap_or_default()
     }
 
-    fn column(&self, table: &'c Relation, name: &str) -> Option<&'c Column> {
+    fn find_column(&self, table: &'c Relation, name: &str) -> Option<&'c Column> {
         let renamed =
             self.renamed.iter().rev().filter(|(new, of, _)| new == name && of.oid == table.oid);
         renamed.filter_map(|it| it.2).chain(table.column(name)).next()
     }
 
-    fn destroy(&mut self, table: &Relation, column: Option<&Column>) {
+    fn record_destroyed(&mut self, table: &Relation, column: Option<&Column>) {
         // The request may use the old name or a new one.
         let names = |own: &'_ str, number: Option<i16>| -> Vec<String> {
             let new = self
@@ -205,11 +207,11 @@ impl<'c> GuardScan<'c> {
                 .relations()
                 .iter()
                 .filter(|it| it.parents.contains(&table.oid))
-                .for_each(|it| self.destroy(it, None));
+                .for_each(|it| self.record_destroyed(it, None));
         }
     }
 
-    fn drop_object(&mut self, drop: &pb::DropStmt, object: &Node) {
+    fn scan_dropped_object(&mut self, drop: &pb::DropStmt, object: &Node) {
         let cascades = drop.behavior() == pb::DropBehavior::DropCascade;
         let parts = match &object.node {
             Some(NodeEnum::List(list)) => parse::strings(&list.items),
@@ -221,13 +223,15 @@ impl<'c> GuardScan<'c> {
             (backwards.next().unwrap_or_default(), backwards.next().unwrap_or_default());
         match drop.remove_type() {
             ObjectType::ObjectTable => {
-                self.tables(schema, name).into_iter().for_each(|table| self.destroy(table, None));
+                self.candidate_tables(schema, name)
+                    .into_iter()
+                    .for_each(|table| self.record_destroyed(table, None));
                 self.temporary.remove(name);
             }
             ObjectType::ObjectSchema if cascades => {
                 let tables =
                     self.catalog.relations().iter().filter(is_table).filter(|it| it.schema == name);
-                tables.for_each(|table| self.destroy(table, None));
+                tables.for_each(|table| self.record_destroyed(table, None));
                 self.drop_typed_columns(|schema, _| schema == name);
                 self.found.is_unbounded |= !self.renamed.is_empty();
             }
@@ -256,21 +260,21 @@ impl<'c> GuardScan<'c> {
             for column in &table.columns {
                 let plain = column.type_name.trim_end_matches("[]").replace('"', "");
                 if plain.split_once('.').is_some_and(|(schema, name)| is_dropped(schema, name)) {
-                    self.destroy(table, Some(column));
+                    self.record_destroyed(table, Some(column));
                 }
             }
         }
     }
 
-    fn truncate(&mut self, truncate: &pb::TruncateStmt) {
+    fn scan_truncate(&mut self, truncate: &pb::TruncateStmt) {
         let named = |node: &Node| match &node.node {
-            Some(NodeEnum::RangeVar(it)) => self.tables_of(Some(it)),
+            Some(NodeEnum::RangeVar(it)) => self.range_var_tables(Some(it)),
             _ => Vec::new(),
         };
         let (mut open, mut seen): (Vec<_>, _) =
             (truncate.relations.iter().flat_map(named).collect(), BTreeSet::new());
         while let Some(table) = open.pop() {
-            self.destroy(table, None);
+            self.record_destroyed(table, None);
             if truncate.behavior() == pb::DropBehavior::DropCascade && seen.insert(table.oid) {
                 let keys =
                     self.catalog.constraints(table.oid).filter(|key| key.referenced == table.oid);
@@ -279,23 +283,23 @@ impl<'c> GuardScan<'c> {
         }
     }
 
-    fn alter_table(&mut self, alter: &pb::AlterTableStmt) {
+    fn scan_alter_table(&mut self, alter: &pb::AlterTableStmt) {
         for command in &alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
             self.found.changes_privileges |= command.subtype() == pb::AlterTableType::AtChangeOwner;
             if command.subtype() == pb::AlterTableType::AtDropColumn {
                 self.found.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
-                for table in self.tables_of(alter.relation.as_ref()) {
-                    if let Some(column) = self.column(table, &command.name) {
-                        self.destroy(table, Some(column));
+                for table in self.range_var_tables(alter.relation.as_ref()) {
+                    if let Some(column) = self.find_column(table, &command.name) {
+                        self.record_destroyed(table, Some(column));
                     }
                 }
             }
         }
     }
 
-    fn rename(&mut self, rename: &pb::RenameStmt) {
-        let tables = self.tables_of(rename.relation.as_ref());
+    fn track_rename(&mut self, rename: &pb::RenameStmt) {
+        let tables = self.range_var_tables(rename.relation.as_ref());
         let new = || rename.newname.clone();
         let renamed: Vec<_> = match rename.rename_type() {
             ObjectType::ObjectTable => {
@@ -304,7 +308,7 @@ impl<'c> GuardScan<'c> {
             ObjectType::ObjectColumn => tables
                 .into_iter()
                 .filter_map(|table| {
-                    Some((new(), table, Some(self.column(table, &rename.subname)?)))
+                    Some((new(), table, Some(self.find_column(table, &rename.subname)?)))
                 })
                 .collect(),
             ObjectType::ObjectSchema => {

@@ -14,31 +14,31 @@ use crate::syntax_tree::{limits, parse};
 impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but
     /// simple DDL.
-    pub(crate) fn block(&mut self, block: &pb::DoStmt) -> bool {
+    pub(crate) fn analyze_do_block(&mut self, block: &pb::DoStmt) -> bool {
         let Some((location, body)) = block_body(block) else { return false };
-        let Some((offset, inner)) = definitions(body) else { return false };
+        let Some((offset, inner)) = block_statements(body) else { return false };
         // The server reads the body with the session's value of `standard_conforming_strings`.
         if with_escape_strings(body).is_some() {
             return false;
         }
         let Ok(levels) = limits::check(inner) else { return false };
-        if !parse::fits_here(levels) {
+        if !parse::fits_on_stack(levels) {
             self.resolver.too_deep = true;
             return true;
         }
         let Ok(mut tree) = parse::parse(inner) else { return false };
         let known = |s: &pb::RawStmt| {
-            s.stmt.as_ref().and_then(|n| n.node.as_ref()).is_some_and(is_followed)
+            s.stmt.as_ref().and_then(|n| n.node.as_ref()).is_some_and(is_simple_ddl)
         };
         if tree.stmts.is_empty() || !tree.stmts.iter().all(known) {
             return false;
         }
-        let outside = std::mem::take(&mut self.resolver.qualified.names);
+        let outside = std::mem::take(&mut self.resolver.qualifiers.names);
         for statement in tree.stmts.iter_mut().filter_map(|s| s.stmt.as_deref_mut()) {
-            self.statement(statement);
+            self.analyze_statement(statement);
         }
-        for (at, schema) in std::mem::replace(&mut self.resolver.qualified.names, outside) {
-            self.resolver.qualified.in_blocks.insert((location, offset + at), schema);
+        for (at, schema) in std::mem::replace(&mut self.resolver.qualifiers.names, outside) {
+            self.resolver.qualifiers.in_blocks.insert((location, offset + at), schema);
         }
         true
     }
@@ -46,7 +46,7 @@ impl Analyzer<'_> {
 
 /// Returns true for DDL that needs no rewrite and does not affect name resolution, whether it
 /// succeeds or fails.
-fn is_followed(statement: &NodeEnum) -> bool {
+fn is_simple_ddl(statement: &NodeEnum) -> bool {
     match statement {
         NodeEnum::CreateEnumStmt(_) => true,
         NodeEnum::AlterTableStmt(alter) => alter.cmds.iter().all(|c| match &c.node {
@@ -61,7 +61,7 @@ fn is_followed(statement: &NodeEnum) -> bool {
 ///
 /// PL/pgSQL uses PostgreSQL's own scanner. It treats a statement that does not start with a
 /// PL/pgSQL keyword as SQL, up to the semicolon.
-fn definitions(body: &str) -> Option<(usize, &str)> {
+fn block_statements(body: &str) -> Option<(usize, &str)> {
     let scanned = pg_query::scan(body).ok()?;
     let mut words = Vec::new();
     for token in &scanned.tokens {

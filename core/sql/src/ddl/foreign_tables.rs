@@ -10,12 +10,12 @@ use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver};
-use crate::names::scope::family;
+use crate::names::scope::inheritance_family;
 use crate::names::search_path::ResolvedRelation;
 
 impl FactCollector {
     /// Records DDL after which a foreign table may show different remote rows or columns.
-    pub(crate) fn shows_elsewhere(
+    pub(crate) fn check_remote_source_ddl(
         &mut self,
         definition: Option<&NodeEnum>,
         resolver: &NameResolver<'_>,
@@ -25,9 +25,11 @@ impl FactCollector {
         let named = match definition {
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 let name = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                return self.shows(name.map_or("", |name| &name.relname), clause);
+                return self.record_foreign_replaced(name.map_or("", |name| &name.relname), clause);
             }
-            Some(NodeEnum::AlterTableStmt(alter)) if alter.cmds.iter().any(points) => {
+            Some(NodeEnum::AlterTableStmt(alter))
+                if alter.cmds.iter().any(changes_remote_source) =>
+            {
                 alter.relation.as_ref()
             }
             Some(NodeEnum::RenameStmt(rename))
@@ -37,7 +39,7 @@ impl FactCollector {
                 let mut relations = resolver.catalog.base().relations().iter();
                 if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
                 {
-                    self.shows(&found.name, clause);
+                    self.record_foreign_replaced(&found.name, clause);
                 }
                 None
             }
@@ -48,22 +50,23 @@ impl FactCollector {
         let Some(named) = named else { return };
         if let ResolvedRelation::Relation(found) =
             resolver.names.resolve(resolver.catalog, &named.schemaname, &named.relname)
-            && let Some(table) =
-                family(resolver.catalog, found, false).into_iter().find(|r| is_foreign(r))
+            && let Some(table) = inheritance_family(resolver.catalog, found, false)
+                .into_iter()
+                .find(|r| is_foreign(r))
         {
-            self.shows(&table.name, clause);
+            self.record_foreign_replaced(&table.name, clause);
         }
     }
 
-    fn shows(&mut self, table: &str, clause: &ClauseContext) {
-        if !clause.planning {
+    fn record_foreign_replaced(&mut self, table: &str, clause: &ClauseContext) {
+        if !clause.is_plan_only {
             self.facts.defined.replaces.insert(format!("foreign table {table}"));
         }
     }
 }
 
 /// Returns true if an ALTER TABLE subcommand changes the remote source of a column.
-fn points(command: &pg_query::Node) -> bool {
+fn changes_remote_source(command: &pg_query::Node) -> bool {
     match &command.node {
         Some(NodeEnum::AlterTableCmd(command)) => matches!(
             command.subtype(),

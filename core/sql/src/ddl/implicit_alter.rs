@@ -21,14 +21,15 @@ const TOTAL_FUNCTIONS: [&str; 9] =
 
 impl DdlAnalyzer<'_, '_> {
     /// Analyses CREATE SCHEMA together with the objects that it creates.
-    pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
-        let schema = self.walk.collector.new_schema(create, &self.walk.resolver, &self.walk.clause);
+    pub(crate) fn analyze_create_schema(&mut self, create: &mut pb::CreateSchemaStmt) {
+        let schema =
+            self.walk.collector.record_new_schema(create, &self.walk.resolver, &self.walk.clause);
         // The elements look for names in the new schema first.
-        self.walk.script.schema_made = true;
+        self.walk.script.creates_schema = true;
         create.schema_elts.sort_by_key(creation_order);
         for element in &mut create.schema_elts {
-            stands_in(element, &schema);
-            self.walk.statement(element);
+            qualify_schema_element(element, &schema);
+            self.walk.analyze_statement(element);
         }
     }
 }
@@ -36,7 +37,7 @@ impl DdlAnalyzer<'_, '_> {
 impl FactCollector {
     /// Records that DDL changes how a relation behaves for other sessions, and returns the
     /// relation. Temporary relations and those that this query string creates are exempt.
-    pub(crate) fn alters(
+    pub(crate) fn record_implicit_alter(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
@@ -45,13 +46,13 @@ impl FactCollector {
         let found =
             resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
         let ResolvedRelation::Relation(found) = found else { return None };
-        self.kind(Kind::Alter, clause);
+        self.add_kind(Kind::Alter, clause);
         Some(found.clone())
     }
 
     /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
     /// fails too.
-    pub(crate) fn statistics_alter(
+    pub(crate) fn record_statistics_alter(
         &mut self,
         relation: &pb::RangeVar,
         stats: &pb::CreateStatsStmt,
@@ -62,14 +63,14 @@ impl FactCollector {
             Some(NodeEnum::StatsElem(element)) => element.expr.as_deref(),
             _ => None,
         });
-        if !parts.into_iter().all(is_total) {
-            self.alters(relation, resolver, clause);
+        if !parts.into_iter().all(is_infallible) {
+            self.record_implicit_alter(relation, resolver, clause);
         }
     }
 
     /// Records an ALTER of the parents of a new table. A child's rows appear in its parent, and a
     /// partition with its own constraints can reject the parent's rows.
-    pub(crate) fn parent_alters(
+    pub(crate) fn record_parent_alter(
         &mut self,
         create: &pb::CreateStmt,
         resolver: &NameResolver<'_>,
@@ -83,14 +84,14 @@ impl FactCollector {
         }
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                self.alters(parent, resolver, clause);
+                self.record_implicit_alter(parent, resolver, clause);
             }
         }
     }
 
     /// Records that a new relation shadows another one in the default search path. Other sessions'
     /// writes would go to the new relation.
-    pub(crate) fn covers(
+    pub(crate) fn record_shadowing(
         &mut self,
         schema: &str,
         name: &str,
@@ -100,7 +101,7 @@ impl FactCollector {
         let path = &resolver.names.default_path.schemas;
         let place = |schema: &str| match path.iter().position(|of_path| of_path == schema) {
             // The schema comes first as soon as it exists.
-            None if resolver.names.begins_with(schema) => Some(0),
+            None if resolver.names.is_on_default_path(schema) => Some(0),
             place => place.map(|place| place + 1),
         };
         let is_before = |other: &Relation| {
@@ -108,28 +109,28 @@ impl FactCollector {
         };
         let others = resolver.catalog.base().relations_named(name);
         let mut others = others.filter(|other| is_before(other) && !other.is_system());
-        if !clause.planning && others.next().is_some() {
+        if !clause.is_plan_only && others.next().is_some() {
             self.facts.defined.replaces.insert(format!("{schema}.{name}"));
         }
     }
 
     /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
     /// first in that role's search path, both for lookup and for new objects.
-    pub(crate) fn new_schema(
+    pub(crate) fn record_new_schema(
         &mut self,
         create: &pb::CreateSchemaStmt,
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) -> String {
-        self.kind(Kind::Create, clause);
-        self.effect(SessionEffect::Names);
+        self.add_kind(Kind::Create, clause);
+        self.add_effect(SessionEffect::Names);
         let name = match (create.schemaname.as_str(), &create.authrole) {
-            ("", Some(role)) => resolver.role_of(role),
+            ("", Some(role)) => resolver.role_name(role),
             (name, _) => name.to_owned(),
         };
         let is_there = resolver.names.search_path.contains(&name);
-        if resolver.names.begins_with(&name) && !is_there {
-            self.kind(Kind::Alter, clause);
+        if resolver.names.is_on_default_path(&name) && !is_there {
+            self.add_kind(Kind::Alter, clause);
         }
         name
     }
@@ -138,11 +139,11 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Returns the statement kind for CREATE EXTENSION IF NOT EXISTS of an installed extension.
     /// Dumps begin with this statement.
-    pub(crate) fn nothing_to_install(&self, statement: &NodeEnum) -> Option<Kind> {
+    pub(crate) fn noop_extension_kind(&self, statement: &NodeEnum) -> Option<Kind> {
         let NodeEnum::CreateExtensionStmt(asked) = statement else { return None };
         // Every database has it from the start.
         let is_there = asked.extname == "plpgsql"
-            || self.catalog.behind().functions.iter().any(|function| {
+            || self.catalog.implicit_code().functions.iter().any(|function| {
                 function.extension.as_ref().is_some_and(|name| *name == asked.extname)
             });
         (asked.if_not_exists && is_there).then_some(Kind::Create)
@@ -150,7 +151,7 @@ impl NameResolver<'_> {
 
     /// Returns the name of the role that `role` refers to. CURRENT_USER and similar keywords are
     /// all taken to mean the session's role.
-    fn role_of(&self, role: &pb::RoleSpec) -> String {
+    fn role_name(&self, role: &pb::RoleSpec) -> String {
         match role.roletype() {
             pb::RoleSpecType::RolespecCstring => role.rolename.clone(),
             _ => self.names.role.clone(),
@@ -164,7 +165,7 @@ impl ScriptEffects {
     ///
     /// Migrations create a table and its unique index together, so UNIQUE does not count while the
     /// table's row estimate is zero.
-    pub(crate) fn index_alters(
+    pub(crate) fn record_index_alter(
         &mut self,
         relation: &pb::RangeVar,
         index: &pb::IndexStmt,
@@ -180,15 +181,17 @@ impl ScriptEffects {
             resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
         let has_rows =
             matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
-        if index.unique && has_rows || !parts.chain(index.where_clause.as_deref()).all(is_total) {
-            collector.alters(relation, resolver, clause);
+        if index.unique && has_rows
+            || !parts.chain(index.where_clause.as_deref()).all(is_infallible)
+        {
+            collector.record_implicit_alter(relation, resolver, clause);
         }
-        self.takes_name_beside(relation, &index.idxname, resolver, collector, clause);
+        self.record_index_name(relation, &index.idxname, resolver, collector, clause);
     }
 
     /// Records the name of a new index or key. Indexes share the namespace of tables, in their
     /// table's schema.
-    pub(crate) fn takes_name_beside(
+    pub(crate) fn record_index_name(
         &mut self,
         table: &pb::RangeVar,
         name: &str,
@@ -212,12 +215,12 @@ impl ScriptEffects {
                     )
                 }
             };
-        self.made.changed_names.insert(name.to_owned());
-        collector.covers(&schema, name, resolver, clause);
+        self.created.changed_names.insert(name.to_owned());
+        collector.record_shadowing(&schema, name, resolver, clause);
     }
 
     /// Records the names of the keys and sequences that a table element creates.
-    pub(crate) fn keys_take_names(
+    pub(crate) fn record_key_names(
         &mut self,
         table: &pb::RangeVar,
         element: &Node,
@@ -228,17 +231,17 @@ impl ScriptEffects {
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
                 if has_sequence(column) {
-                    name_sequence(self, &table.relname, &column.colname, resolver);
+                    record_sequence_names(self, &table.relname, &column.colname, resolver);
                 }
                 column.constraints.iter().for_each(|part| {
-                    self.keys_take_names(table, part, resolver, collector, clause)
+                    self.record_key_names(table, part, resolver, collector, clause)
                 });
             }
             Some(NodeEnum::Constraint(constraint)) => {
                 use pb::ConstrType as T;
                 let has_index = [T::ConstrPrimary, T::ConstrUnique, T::ConstrExclusion];
                 if has_index.contains(&constraint.contype()) {
-                    self.takes_name_beside(table, &constraint.conname, resolver, collector, clause);
+                    self.record_index_name(table, &constraint.conname, resolver, collector, clause);
                 }
                 for option in &constraint.options {
                     if let Some(NodeEnum::DefElem(option)) = &option.node
@@ -247,7 +250,7 @@ impl ScriptEffects {
                             option.arg.as_deref().and_then(|arg| arg.node.as_ref())
                         && let Some(name) = parse::strings(&name.items).last()
                     {
-                        self.takes_name_beside(table, name, resolver, collector, clause);
+                        self.record_index_name(table, name, resolver, collector, clause);
                     }
                 }
             }
@@ -258,7 +261,7 @@ impl ScriptEffects {
 
 /// Records the names that a column's new sequence may get. PostgreSQL shortens a long name, and adds a
 /// number to one that is taken.
-pub(super) fn name_sequence(
+pub(super) fn record_sequence_names(
     script: &mut ScriptEffects,
     table: &str,
     column: &str,
@@ -276,8 +279,8 @@ pub(super) fn name_sequence(
                 && stem.ends_with("_seq"))
     };
     let existing = resolver.catalog.base().relations().iter().map(|it| &it.name);
-    script.made.changed_names.extend(existing.filter(may_be).cloned());
-    script.made.changed_names.insert(usual);
+    script.created.changed_names.extend(existing.filter(may_be).cloned());
+    script.created.changed_names.insert(usual);
 }
 
 /// Returns true for a serial or identity column.
@@ -298,7 +301,7 @@ fn creation_order(element: &Node) -> u8 {
 }
 
 /// Qualifies an element of CREATE SCHEMA with the new schema.
-fn stands_in(element: &mut Node, schema: &str) {
+fn qualify_schema_element(element: &mut Node, schema: &str) {
     let relation = match &mut element.node {
         Some(NodeEnum::CreateStmt(create)) => create.relation.as_mut(),
         Some(NodeEnum::CreateSeqStmt(create)) => create.sequence.as_mut(),
@@ -313,9 +316,9 @@ fn stands_in(element: &mut Node, schema: &str) {
 }
 
 /// Returns true if an expression cannot fail on any row.
-pub(crate) fn is_total(node: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_total);
-    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_total);
+pub(crate) fn is_infallible(node: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_infallible);
+    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible);
     match &node.node {
         None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
         Some(NodeEnum::NullTest(test)) => part(&test.arg),
@@ -327,7 +330,7 @@ pub(crate) fn is_total(node: &Node) -> bool {
         Some(NodeEnum::TypeCast(cast)) => {
             let names = cast.type_name.as_ref().map(|name| parse::strings(&name.names));
             let is_text = names.is_some_and(|names| names.last().is_some_and(|n| n == "text"));
-            let constant = cast.arg.as_deref().and_then(parse::constant).is_some();
+            let constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
             constant || is_text && part(&cast.arg)
         }
         Some(NodeEnum::AExpr(expression)) => {

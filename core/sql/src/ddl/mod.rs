@@ -17,7 +17,7 @@ pub(crate) mod type_widening;
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use statement_kinds::plain;
+use statement_kinds::rowless_statement_kind;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::implicit_code::RelationConstraintKind;
@@ -25,7 +25,7 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
-use crate::names::scope::{RangeEntry, all_columns, family};
+use crate::names::scope::{RangeEntry, all_columns, inheritance_family};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
 use crate::syntax_tree::parse;
@@ -33,32 +33,37 @@ use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
     /// Walks expressions over the rows of one relation, as in CHECK, USING and index expressions.
-    pub(crate) fn over(
+    pub(crate) fn with_relation_scope(
         &mut self,
         relation: Option<&pb::RangeVar>,
         keeping: DataRetention,
         work: impl FnOnce(&mut Self),
     ) {
-        let target = relation
-            .map(|r| self.collector.target(r, &mut self.resolver, &self.script, &self.clause).1);
-        self.level(|walk| {
+        let target = relation.map(|r| {
+            self.collector.resolve_target(r, &mut self.resolver, &self.script, &self.clause).1
+        });
+        self.with_query_level(|walk| {
             for alias in ["old", "new"] {
                 if let Some(target) = &target {
                     let alias = alias.to_owned();
-                    walk.resolver.push(RangeEntry { alias, unqualified: false, ..target.clone() });
+                    walk.resolver.push_entry(RangeEntry {
+                        alias,
+                        unqualified: false,
+                        ..target.clone()
+                    });
                 }
             }
             if let Some(target) = target {
-                walk.resolver.push(target);
+                walk.resolver.push_entry(target);
             }
-            walk.keeping(keeping, work);
+            walk.with_retention(keeping, work);
         });
     }
 
     /// Analyses expressions whose columns are new or belong to no relation in the snapshot.
-    fn loose(&mut self, work: impl FnOnce(&mut Self)) {
-        self.level(|walk| {
-            walk.resolver.push(RangeEntry::derived("value"));
+    fn with_unknown_columns(&mut self, work: impl FnOnce(&mut Self)) {
+        self.with_query_level(|walk| {
+            walk.resolver.push_entry(RangeEntry::derived("value"));
             work(walk);
         });
     }
@@ -66,38 +71,40 @@ impl Analyzer<'_> {
 
 impl DdlAnalyzer<'_, '_> {
     /// Analyses a statement that creates, alters or drops an object.
-    pub(crate) fn definition(&mut self, node: &mut Node) {
+    pub(crate) fn analyze_ddl(&mut self, node: &mut Node) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.shows_elsewhere(node.node.as_ref(), resolver, clause);
-        script.made.changes_permanent |=
+        collector.check_remote_source_ddl(node.node.as_ref(), resolver, clause);
+        script.created.changes_permanent |=
             temporary_relations::changes_permanent(script, node, resolver, clause);
-        stored_code::record(self.walk, node, |walk, node| walk.ddl().relation_definition(node));
+        stored_code::analyze_and_record(self.walk, node, |walk, node| {
+            walk.ddl().analyze_relation_ddl(node)
+        });
     }
 
     /// Analyses DDL for relations, and passes any other DDL on.
-    fn relation_definition(&mut self, node: &mut Node) {
+    fn analyze_relation_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
-            Some(NodeEnum::CreateStmt(create)) => self.create_table(create),
+            Some(NodeEnum::CreateStmt(create)) => self.analyze_create_table(create),
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 if let Some(base) = create.base_stmt.as_mut() {
                     // A foreign table already has rows.
                     base.if_not_exists = true;
-                    self.create_table(base);
+                    self.analyze_create_table(base);
                 }
             }
-            Some(NodeEnum::CreateTableAsStmt(create)) => self.create_as(create),
+            Some(NodeEnum::CreateTableAsStmt(create)) => self.analyze_create_as(create),
             Some(NodeEnum::ViewStmt(view)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
-                self.walk.collector.effect(SessionEffect::Names);
-                let temporary_before = self.walk.resolver.qualified.temporary_uses;
-                self.walk.keeping(DataRetention::Code, |walk| view.query.children(walk));
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_effect(SessionEffect::Names);
+                let temporary_before = self.walk.resolver.qualifiers.temporary_uses;
+                self.walk.with_retention(DataRetention::Code, |walk| view.query.children(walk));
                 if let Some(mut relation) = view.view.clone() {
                     // A view over a temporary relation is temporary without saying so, unless
                     // PostgreSQL finds that it does not need the relation. The qualifier settles it.
-                    if self.walk.resolver.qualified.temporary_uses > temporary_before
+                    if self.walk.resolver.qualifiers.temporary_uses > temporary_before
                         && relation.schemaname.is_empty()
                     {
-                        qualify::at(
+                        qualify::add_qualifier(
                             &mut self.walk.resolver,
                             relation.location,
                             "pg_temp",
@@ -107,13 +114,13 @@ impl DdlAnalyzer<'_, '_> {
                         relation.relpersistence = "t".to_owned();
                     }
                     if view.replace && relation.relpersistence != "t" {
-                        self.walk.collector.alters(
+                        self.walk.collector.record_implicit_alter(
                             &relation,
                             &self.walk.resolver,
                             &self.walk.clause,
                         );
                     }
-                    self.walk.script.define(
+                    self.walk.script.record_new_relation(
                         &relation,
                         false,
                         true,
@@ -123,25 +130,25 @@ impl DdlAnalyzer<'_, '_> {
                     );
                 }
             }
-            Some(NodeEnum::IndexStmt(index)) => self.index(index),
-            Some(NodeEnum::AlterTableStmt(alter)) => self.alter_table(alter),
-            Some(NodeEnum::DropStmt(drop)) => self.walk.script.drop(
+            Some(NodeEnum::IndexStmt(index)) => self.analyze_create_index(index),
+            Some(NodeEnum::AlterTableStmt(alter)) => self.analyze_alter_table(alter),
+            Some(NodeEnum::DropStmt(drop)) => self.walk.script.analyze_drop(
                 drop,
                 &mut self.walk.resolver,
                 &mut self.walk.collector,
                 &self.walk.clause,
             ),
             Some(NodeEnum::GrantStmt(grant)) => {
-                self.walk.collector.kind(Kind::Grant, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Grant, &self.walk.clause);
                 for object in &grant.objects {
-                    self.walk.collector.named(Some(object));
+                    self.walk.collector.record_object_name(Some(object));
                     if let Some(NodeEnum::RangeVar(it)) = &object.node {
                         let found = self.walk.resolver.names.resolve(
                             self.walk.resolver.catalog,
                             &it.schemaname,
                             &it.relname,
                         );
-                        self.walk.resolver.settle_name(
+                        self.walk.resolver.qualify_relation(
                             it,
                             found,
                             &self.walk.script,
@@ -150,12 +157,12 @@ impl DdlAnalyzer<'_, '_> {
                         );
                     }
                 }
-                self.walk.collector.names_change(&mut self.walk.script);
+                self.walk.collector.invalidate_names(&mut self.walk.script);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 if let Some(sequence) = &create.sequence {
-                    self.walk.script.define(
+                    self.walk.script.record_new_relation(
                         sequence,
                         create.if_not_exists,
                         false,
@@ -166,48 +173,48 @@ impl DdlAnalyzer<'_, '_> {
                 }
             }
             Some(NodeEnum::AlterSeqStmt(alter)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
-                self.altered(alter.sequence.as_ref(), false);
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                self.record_altered(alter.sequence.as_ref(), false);
             }
-            _ => self.relabel(node),
+            _ => self.analyze_metadata_change(node),
         }
     }
 
     /// Analyses a statement that changes an object's name, schema, owner, comment or security
     /// label.
-    fn relabel(&mut self, node: &mut Node) {
+    fn analyze_metadata_change(&mut self, node: &mut Node) {
         match node.node.as_mut() {
-            Some(NodeEnum::RenameStmt(rename)) => self.rename(rename),
+            Some(NodeEnum::RenameStmt(rename)) => self.analyze_rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
-                let moved = self.altered(alter.relation.as_ref(), self.walk.clause.in_body);
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                let moved = self.record_altered(alter.relation.as_ref(), self.walk.clause.in_body);
                 if let Some(relation) = &moved {
-                    self.walk.script.moves(
+                    self.walk.script.record_relation_move(
                         relation,
                         &alter.newschema,
                         &relation.name,
                         &mut self.walk.collector,
                     );
-                    self.walk.collector.covers(
+                    self.walk.collector.record_shadowing(
                         &alter.newschema,
                         &relation.name,
                         &self.walk.resolver,
                         &self.walk.clause,
                     );
                 }
-                self.walk.collector.named(alter.object.as_deref());
-                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+                self.walk.collector.record_object_name(alter.object.as_deref());
+                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
-                self.altered(alter.relation.as_ref(), false);
-                self.walk.collector.named(alter.object.as_deref());
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                self.record_altered(alter.relation.as_ref(), false);
+                self.walk.collector.record_object_name(alter.object.as_deref());
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             Some(NodeEnum::CommentStmt(comment)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
-                self.walk.collector.named(comment.object.as_deref());
-                let _ = qualify::listed_object(
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.record_object_name(comment.object.as_deref());
+                let _ = qualify::qualify_listed_object(
                     &mut self.walk.resolver,
                     0,
                     comment.objtype(),
@@ -218,81 +225,99 @@ impl DdlAnalyzer<'_, '_> {
                 );
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
-                self.walk.collector.named(label.object.as_deref());
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.record_object_name(label.object.as_deref());
             }
-            _ => self.code(node),
+            _ => self.analyze_non_relation_ddl(node),
         }
     }
 
-    fn create_table(&mut self, create: &mut pb::CreateStmt) {
-        self.walk.collector.kind(Kind::Create, &self.walk.clause);
+    fn analyze_create_table(&mut self, create: &mut pb::CreateStmt) {
+        self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                let found = self.walk.script.copied(
+                let found = self.walk.script.record_template_table(
                     parent,
                     &mut self.walk.resolver,
                     &mut self.walk.collector,
                     &self.walk.clause,
                 );
                 if create.partbound.is_some() {
-                    self.partition_added(found.as_ref());
+                    self.record_partition_reads(found.as_ref());
                 }
             }
         }
         // Resolve LIKE first: the new table may have the same unqualified name as its source.
         let likes = |n: &&mut Node| matches!(n.node, Some(NodeEnum::TableLikeClause(_)));
-        create.table_elts.iter_mut().filter(likes).for_each(|like| self.element(like));
-        self.walk.code.see_columns(&create.table_elts);
+        create
+            .table_elts
+            .iter_mut()
+            .filter(likes)
+            .for_each(|like| self.analyze_table_element(like));
+        self.walk.code.record_column_types(&create.table_elts);
         create.of_typename.children(self.walk);
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.temporary_child(create);
-        collector.parent_alters(create, resolver, clause);
+        collector.check_temp_inheritance(create);
+        collector.record_parent_alter(create, resolver, clause);
         if let Some(relation) = &create.relation {
             for element in create.table_elts.iter().chain(&create.constraints) {
-                script.keys_take_names(relation, element, resolver, collector, clause);
+                script.record_key_names(relation, element, resolver, collector, clause);
             }
-            script.define(relation, create.if_not_exists, false, resolver, collector, clause);
-            script.made.has_children |= !create.inh_relations.is_empty();
+            script.record_new_relation(
+                relation,
+                create.if_not_exists,
+                false,
+                resolver,
+                collector,
+                clause,
+            );
+            script.created.has_children |= !create.inh_relations.is_empty();
         }
-        self.walk.loose(|walk| {
-            create.table_elts.iter_mut().filter(|n| !likes(n)).for_each(|e| walk.ddl().element(e));
+        self.walk.with_unknown_columns(|walk| {
+            create
+                .table_elts
+                .iter_mut()
+                .filter(|n| !likes(n))
+                .for_each(|e| walk.ddl().analyze_table_element(e));
         });
-        self.elements(&mut create.constraints);
-        self.walk.loose(|walk| {
+        self.analyze_table_elements(&mut create.constraints);
+        self.walk.with_unknown_columns(|walk| {
             create.partbound.children(walk);
             create.partspec.children(walk);
             create.options.children(walk);
         });
     }
 
-    fn elements(&mut self, elements: &mut [Node]) {
-        self.walk.loose(|walk| {
+    fn analyze_table_elements(&mut self, elements: &mut [Node]) {
+        self.walk.with_unknown_columns(|walk| {
             for element in elements {
-                walk.ddl().element(element);
+                walk.ddl().analyze_table_element(element);
             }
         });
     }
 
     /// Analyses a column, a constraint or a LIKE clause in a table definition.
-    pub(crate) fn element(&mut self, element: &mut Node) {
+    pub(crate) fn analyze_table_element(&mut self, element: &mut Node) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         match element.node.as_mut() {
             Some(NodeEnum::ColumnDef(column)) => {
                 column.raw_default.children(self.walk);
                 for constraint in &mut column.constraints {
-                    self.element(constraint);
+                    self.analyze_table_element(constraint);
                 }
             }
             Some(NodeEnum::Constraint(constraint)) => {
                 if let Some(referenced) = constraint.pktable.as_ref() {
-                    let found = collector.mention_one(referenced, resolver, script, clause);
+                    let found = collector.record_relation_use(referenced, resolver, script, clause);
                     // A foreign key reveals whether a value exists in the referenced column.
                     let named = parse::strings(&constraint.pk_attrs);
-                    let columns =
-                        if named.is_empty() { resolver.primary(found.as_ref()) } else { named };
-                    self.walk.keeping(DataRetention::Code, |walk| {
-                        walk.reads_rows(found.as_ref(), &columns)
+                    let columns = if named.is_empty() {
+                        resolver.primary_key_columns(found.as_ref())
+                    } else {
+                        named
+                    };
+                    self.walk.with_retention(DataRetention::Code, |walk| {
+                        walk.record_unmaskable_read(found.as_ref(), &columns)
                     });
                 }
                 constraint.raw_expr.children(self.walk);
@@ -301,47 +326,47 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::TableLikeClause(like)) => {
                 if let Some(relation) = &like.relation {
-                    let _ = script.copied(relation, resolver, collector, clause);
+                    let _ = script.record_template_table(relation, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::PartitionCmd(part)) => {
                 if let Some(relation) = &part.name {
-                    collector.mention_one(relation, resolver, script, clause);
+                    collector.record_relation_use(relation, resolver, script, clause);
                 }
-                self.walk.loose(|walk| part.bound.children(walk));
+                self.walk.with_unknown_columns(|walk| part.bound.children(walk));
             }
             _ => self.walk.node(element),
         }
     }
 
-    fn create_as(&mut self, create: &mut pb::CreateTableAsStmt) {
+    fn analyze_create_as(&mut self, create: &mut pb::CreateTableAsStmt) {
         let Analyzer { collector, clause, .. } = self.walk;
-        collector.kind(Kind::Create, clause);
-        collector.keeps_rows(true, clause);
+        collector.add_kind(Kind::Create, clause);
+        collector.record_persisted_rows(true, clause);
         let stored = create.objtype() == pb::ObjectType::ObjectMatview;
         let query = create.query.as_deref_mut();
         let run = |walk: &mut Analyzer<'_>| match query {
-            Some(Node { node: Some(NodeEnum::SelectStmt(select)) }) => walk.select_stmt(select),
-            Some(query) => walk.statement(query),
-            None => walk.collector.opaque(OpaqueReason::UnknownNode("no query".into())),
+            Some(Node { node: Some(NodeEnum::SelectStmt(select)) }) => walk.analyze_select(select),
+            Some(query) => walk.analyze_statement(query),
+            None => walk.collector.mark_opaque(OpaqueReason::UnknownNode("no query".into())),
         };
         if stored {
-            self.walk.keeping(DataRetention::Rows, run);
+            self.walk.with_retention(DataRetention::Rows, run);
         } else {
             run(self.walk);
         }
         if let Some(into) = create.into.as_mut() {
-            self.walk.note_into(into, create.if_not_exists);
+            self.walk.record_into_clause(into, create.if_not_exists);
         }
     }
 
-    fn index(&mut self, index: &mut pb::IndexStmt) {
+    fn analyze_create_index(&mut self, index: &mut pb::IndexStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.kind(Kind::Create, clause);
+        collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
-        collector.effect(SessionEffect::Definitions);
+        collector.add_effect(SessionEffect::Definitions);
         let Some(relation) = index.relation.clone() else { return };
-        let found = collector.mention_one(&relation, resolver, script, clause);
+        let found = collector.record_relation_use(&relation, resolver, script, clause);
         if index.unique {
             // The error on a duplicate shows the value.
             let named = index.index_params.iter().filter_map(|p| match &p.node {
@@ -349,19 +374,21 @@ impl DdlAnalyzer<'_, '_> {
                 _ => None,
             });
             let named: Vec<String> = named.collect();
-            self.walk.keeping(DataRetention::Code, |walk| walk.reads_rows(found.as_ref(), &named));
+            self.walk.with_retention(DataRetention::Code, |walk| {
+                walk.record_unmaskable_read(found.as_ref(), &named)
+            });
         }
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         if let Some(found) = &found {
-            collector.index_order(found, index, clause);
+            collector.record_index_order(found, index, clause);
         }
-        script.index_alters(&relation, index, resolver, collector, clause);
+        script.record_index_alter(&relation, index, resolver, collector, clause);
         let computed = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
         });
-        let keeping = DataRetention::of(computed.chain(index.where_clause.as_deref()));
-        self.walk.over(Some(&relation), keeping, |walk| {
+        let keeping = DataRetention::for_expressions(computed.chain(index.where_clause.as_deref()));
+        self.walk.with_relation_scope(Some(&relation), keeping, |walk| {
             index.index_params.children(walk);
             index.where_clause.children(walk);
         });
@@ -369,7 +396,7 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records the reads caused by a new partition. PostgreSQL checks that no row of the default
     /// partition belongs in it.
-    pub(crate) fn partition_added(&mut self, parent: Option<&Relation>) {
+    pub(crate) fn record_partition_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let keys = self.walk.resolver.catalog.keys(parent.oid);
         let asked: BTreeSet<i16> = keys
@@ -381,13 +408,13 @@ impl DdlAnalyzer<'_, '_> {
         let columns = parent.columns.iter().filter(|column| asked.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
         if !columns.is_empty() {
-            self.walk.reads_rows(Some(parent), &columns);
+            self.walk.record_unmaskable_read(Some(parent), &columns);
         }
     }
 
     /// Records an altered relation. `renames` is true if its columns may have other names
     /// afterwards.
-    pub(crate) fn altered(
+    pub(crate) fn record_altered(
         &mut self,
         relation: Option<&pb::RangeVar>,
         renames: bool,
@@ -396,26 +423,26 @@ impl DdlAnalyzer<'_, '_> {
         let relation = relation?;
         qualify::refuse_numbered_temporary(collector, &relation.schemaname);
         collector.facts.defines.insert(relation.relname.clone());
-        script.made.changed_names.insert(relation.relname.clone());
-        let found = collector.mention_one(relation, resolver, script, clause)?;
-        if clause.planning {
-            collector.read(&found, &[], false, resolver, clause);
+        script.created.changed_names.insert(relation.relname.clone());
+        let found = collector.record_relation_use(relation, resolver, script, clause)?;
+        if clause.is_plan_only {
+            collector.record_read(&found, &[], false, resolver, clause);
         } else {
-            let members = family(resolver.catalog, &found, false);
-            script.made.changed_names.extend(members.iter().map(|it| it.name.clone()));
-            collector.note_altered(&found, resolver);
+            let members = inheritance_family(resolver.catalog, &found, false);
+            script.created.changed_names.extend(members.iter().map(|it| it.name.clone()));
+            collector.record_family_altered(&found, resolver);
         }
         if renames {
-            self.walk.reads_rows(Some(&found), &all_columns(Some(&found)));
+            self.walk.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
         }
         Some(found)
     }
 
     /// Analyses DDL for code, roles and other objects that are not relations.
-    fn code(&mut self, node: &mut Node) {
+    fn analyze_non_relation_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 self.walk
                     .collector
                     .facts
@@ -429,41 +456,45 @@ impl DdlAnalyzer<'_, '_> {
                     .functions_named(&name)
                     .any(|it| it.oid >= FIRST_USER_OID);
                 if create.replace && exists {
-                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 }
-                self.walk.script.made_functions.insert(name);
-                self.walk.collector.function_settings(&create.options, &self.walk.clause);
-                self.walk.collector.made_in(&create.funcname);
+                self.walk.script.created_functions.insert(name);
+                self.walk.collector.record_function_settings(&create.options, &self.walk.clause);
+                self.walk.collector.record_creation_schema(&create.funcname);
                 // The constraints of the return type apply to its results.
                 create.return_type.iter().for_each(|name| {
-                    self.walk.code.see_type(name, &self.walk.resolver, &mut self.walk.collector)
+                    self.walk.code.record_type_use(
+                        name,
+                        &self.walk.resolver,
+                        &mut self.walk.collector,
+                    )
                 });
-                self.walk.loose(|walk| {
-                    walk.keeping(DataRetention::Rows, |walk| {
+                self.walk.with_unknown_columns(|walk| {
+                    walk.with_retention(DataRetention::Rows, |walk| {
                         create.parameters.children(walk);
                         create.sql_body.children(walk);
                     });
                 });
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
-                self.new_schema_with_elements(create);
-                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+                self.analyze_create_schema(create);
+                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
-            Some(NodeEnum::CreateStatsStmt(stats)) => self.statistics(stats),
+            Some(NodeEnum::CreateStatsStmt(stats)) => self.analyze_create_stats(stats),
             Some(NodeEnum::CreateDomainStmt(create)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 self.walk
                     .collector
                     .facts
                     .defines
                     .insert(parse::strings(&create.domainname).join("."));
-                self.walk.collector.made_in(&create.domainname);
-                self.elements(&mut create.constraints);
-                self.walk.collector.definitions_grow(&self.walk.clause);
+                self.walk.collector.record_creation_schema(&create.domainname);
+                self.analyze_table_elements(&mut create.constraints);
+                self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             Some(NodeEnum::AlterDomainStmt(alter)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 self.walk
                     .collector
                     .facts
@@ -471,93 +502,105 @@ impl DdlAnalyzer<'_, '_> {
                     .insert(parse::strings(&alter.type_name).join("."));
                 // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
-                    self.walk.implicit().values_of_domain(&parse::strings(&alter.type_name));
+                    self.walk.implicit().record_domain_recheck(&parse::strings(&alter.type_name));
                 }
                 if let Some(definition) = alter.def.as_deref_mut() {
-                    self.walk.loose(|walk| walk.ddl().element(definition));
+                    self.walk
+                        .with_unknown_columns(|walk| walk.ddl().analyze_table_element(definition));
                 }
-                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
             Some(
                 NodeEnum::CreatePolicyStmt(_)
                 | NodeEnum::AlterPolicyStmt(_)
                 | NodeEnum::CreateTrigStmt(_)
                 | NodeEnum::RuleStmt(_),
-            ) => self.hook(node),
+            ) => self.analyze_row_hook_ddl(node),
             Some(other) => {
-                self.walk.collector.stored_settings(other, &self.walk.clause);
-                if self.walk.script.simple_definition(
+                self.walk.collector.record_ddl_settings(other, &self.walk.clause);
+                if self.walk.script.analyze_additive_ddl(
                     other,
                     &mut self.walk.resolver,
                     &mut self.walk.collector,
                     &self.walk.clause,
                 ) {
-                } else if let Some(kind) =
-                    self.walk.resolver.nothing_to_install(other).or_else(|| plain(other))
+                } else if let Some(kind) = self
+                    .walk
+                    .resolver
+                    .noop_extension_kind(other)
+                    .or_else(|| rowless_statement_kind(other))
                 {
-                    self.walk.collector.kind(kind, &self.walk.clause);
-                    self.walk.collector.names_change(&mut self.walk.script);
+                    self.walk.collector.add_kind(kind, &self.walk.clause);
+                    self.walk.collector.invalidate_names(&mut self.walk.script);
                     self.walk
                         .script
-                        .definitions_change(&mut self.walk.collector, &self.walk.clause);
+                        .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
                 } else {
-                    self.walk.collector.kind(Kind::Unknown, &self.walk.clause);
-                    self.walk.collector.opaque(OpaqueReason::UnknownNode("a statement".into()));
+                    self.walk.collector.add_kind(Kind::Unknown, &self.walk.clause);
+                    self.walk
+                        .collector
+                        .mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
                 }
             }
             None => {}
         }
     }
 
-    fn statistics(&mut self, stats: &mut pb::CreateStatsStmt) {
+    fn analyze_create_stats(&mut self, stats: &mut pb::CreateStatsStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.kind(Kind::Create, clause);
+        collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(parse::strings(&stats.defnames).join("."));
-        collector.made_in(&stats.defnames);
-        collector.mention(&stats.relations.clone(), resolver, script, clause);
+        collector.record_creation_schema(&stats.defnames);
+        collector.record_relation_uses(&stats.relations.clone(), resolver, script, clause);
         let table = stats.relations.first().and_then(|n| match &n.node {
             Some(NodeEnum::RangeVar(r)) => Some(r.clone()),
             _ => None,
         });
         if let Some(table) = &table {
-            collector.statistics_alter(table, stats, resolver, clause);
+            collector.record_statistics_alter(table, stats, resolver, clause);
         }
-        self.walk.over(table.as_ref(), DataRetention::Rows, |walk| stats.exprs.children(walk));
-        self.walk.collector.effect(SessionEffect::Definitions);
+        self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+            stats.exprs.children(walk)
+        });
+        self.walk.collector.add_effect(SessionEffect::Definitions);
     }
 
     /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
     /// relation.
-    fn hook(&mut self, node: &mut Node) {
+    fn analyze_row_hook_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 let table = policy.table.clone();
                 table.iter().for_each(|table| {
-                    drop(self.walk.collector.alters(table, &self.walk.resolver, &self.walk.clause))
+                    drop(self.walk.collector.record_implicit_alter(
+                        table,
+                        &self.walk.resolver,
+                        &self.walk.clause,
+                    ))
                 });
-                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
                     policy.with_check.children(walk);
                 });
             }
             Some(NodeEnum::AlterPolicyStmt(policy)) => {
-                self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 let table = policy.table.clone();
-                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
                     policy.with_check.children(walk);
                 });
             }
             Some(NodeEnum::CreateTrigStmt(trigger)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 self.walk.collector.facts.defines.insert(trigger.trigname.clone());
                 let table = trigger.relation.clone();
                 // A trigger changes the effect of everyone's writes to the table.
                 if table
                     .as_ref()
                     .and_then(|table| {
-                        self.walk.collector.mention_one(
+                        self.walk.collector.record_relation_use(
                             table,
                             &mut self.walk.resolver,
                             &self.walk.script,
@@ -566,28 +609,28 @@ impl DdlAnalyzer<'_, '_> {
                     })
                     .is_some()
                 {
-                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 }
                 if let Some(other) = &trigger.constrrel {
-                    self.walk.collector.mention_one(
+                    self.walk.collector.record_relation_use(
                         other,
                         &mut self.walk.resolver,
                         &self.walk.script,
                         &self.walk.clause,
                     );
                 }
-                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     trigger.when_clause.children(walk)
                 });
                 if let Some(table) = &table {
-                    self.walk.collector.trigger_compares(
+                    self.walk.collector.record_builtin_trigger(
                         table,
                         &trigger.funcname,
                         &mut self.walk.resolver,
                         &self.walk.script,
                         &self.walk.clause,
                     );
-                    self.walk.script.defined_trigger(
+                    self.walk.script.record_new_trigger(
                         table,
                         &self.walk.resolver,
                         &mut self.walk.collector,
@@ -596,11 +639,11 @@ impl DdlAnalyzer<'_, '_> {
                 }
             }
             Some(NodeEnum::RuleStmt(rule)) => {
-                self.walk.collector.kind(Kind::Create, &self.walk.clause);
+                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
                 self.walk.collector.facts.defines.insert(rule.rulename.clone());
                 let table = rule.relation.clone();
                 let found = table.as_ref().and_then(|table| {
-                    self.walk.collector.mention_one(
+                    self.walk.collector.record_relation_use(
                         table,
                         &mut self.walk.resolver,
                         &self.walk.script,
@@ -608,42 +651,42 @@ impl DdlAnalyzer<'_, '_> {
                     )
                 });
                 if found.is_some() {
-                    self.walk.collector.kind(Kind::Alter, &self.walk.clause);
+                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 }
                 if let Some(found) = found
                     && self.walk.rewriter.masks.is_none()
                 {
                     // OLD and NEW are rows of a view, and so of its base relations.
-                    self.walk.follow_view(&found);
+                    self.walk.record_view_reads(&found);
                 }
-                self.walk.over(table.as_ref(), DataRetention::Rows, |walk| {
+                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     rule.where_clause.children(walk);
                     for action in &mut rule.actions {
-                        walk.statement(action);
+                        walk.analyze_statement(action);
                     }
                 });
-                self.walk.script.definitions_change(&mut self.walk.collector, &self.walk.clause);
+                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
             _ => {}
         }
         let Analyzer { collector, clause, .. } = self.walk;
         // A temporary table with triggers or rules runs code.
-        collector.effect(SessionEffect::Names);
-        collector.definitions_grow(clause);
+        collector.add_effect(SessionEffect::Names);
+        collector.record_additive_ddl(clause);
     }
 }
 
 impl FactCollector {
     /// Records the schema of a new object. The first object in the temporary schema creates that
     /// schema.
-    pub(crate) fn made_in(&mut self, name: &[Node]) {
+    pub(crate) fn record_creation_schema(&mut self, name: &[Node]) {
         if parse::strings(name).first().is_some_and(|schema| schema.starts_with("pg_temp")) {
-            self.effect(SessionEffect::Names);
+            self.add_effect(SessionEffect::Names);
         }
     }
 
     /// Records the name of a defined object, in any of the forms that the grammar uses.
-    pub(crate) fn named(&mut self, object: Option<&Node>) {
+    pub(crate) fn record_object_name(&mut self, object: Option<&Node>) {
         let name = match object.and_then(|o| o.node.as_ref()) {
             Some(NodeEnum::List(list)) => parse::strings(&list.items).join("."),
             Some(NodeEnum::String(name)) => name.sval.clone(),
@@ -660,7 +703,7 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Returns the columns of a relation's primary key, which a foreign key references by default.
     /// Returns all columns if the key is unknown.
-    fn primary(&self, relation: Option<&Relation>) -> Vec<String> {
+    fn primary_key_columns(&self, relation: Option<&Relation>) -> Vec<String> {
         let Some(relation) = relation else { return Vec::new() };
         let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
         let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
@@ -674,7 +717,7 @@ impl NameResolver<'_> {
 impl ScriptEffects {
     /// Returns true if a statement alters an index, and records its name. The snapshot does not
     /// include indexes.
-    pub(crate) fn is_index(
+    pub(crate) fn record_if_index(
         &self,
         kind: pb::ObjectType,
         relation: Option<&pb::RangeVar>,
@@ -695,6 +738,6 @@ impl ScriptEffects {
                 resolver.names.resolve(resolver.catalog, schema, name) != ResolvedRelation::Unknown
             }
         };
-        !may_be_another && self.made(schema, name, resolver).is_none()
+        !may_be_another && self.find_created(schema, name, resolver).is_none()
     }
 }

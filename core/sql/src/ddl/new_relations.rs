@@ -16,21 +16,21 @@ fn is_new(script: &ScriptEffects, schema: &str, name: &str, resolver: &NameResol
         return false;
     }
     match (
-        script.made(schema, name, resolver),
+        script.find_created(schema, name, resolver),
         resolver.names.resolve(resolver.catalog, schema, name),
     ) {
         (Some(made), _) => {
             made.content == RowOrigin::Own
-                && !script.made.has_children
+                && !script.created.has_children
                 && super::temporary_relations::is_temporary(script, schema, name, resolver)
         }
-        (None, ResolvedRelation::Temporary) => !script.temporary_gone,
+        (None, ResolvedRelation::Temporary) => !script.temp_maybe_dropped,
         _ => false,
     }
 }
 
 /// Returns true if a subcommand of ALTER TABLE changes no other relation.
-fn stays_within(command: &Node) -> bool {
+fn affects_only_target(command: &Node) -> bool {
     use pb::AlterTableType as T;
     let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { return false };
     let links = [
@@ -45,17 +45,17 @@ fn stays_within(command: &Node) -> bool {
 
 /// Returns true if `statement` is DDL whose only targets are temporary relations. Call it before the statement
 /// is analysed.
-pub(crate) fn are_targets(
+pub(crate) fn targets_only_temporary(
     script: &ScriptEffects,
     statement: &Node,
     resolver: &NameResolver<'_>,
 ) -> bool {
-    all_targets(statement, |schema, name| is_new(script, schema, name, resolver))
+    all_targets_match(statement, |schema, name| is_new(script, schema, name, resolver))
 }
 
 /// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
 /// name of each.
-pub(super) fn all_targets(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
+pub(super) fn all_targets_match(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
     let target = |relation: &Option<pb::RangeVar>| {
         relation.as_ref().is_some_and(|it| test(&it.schemaname, &it.relname))
     };
@@ -78,7 +78,7 @@ pub(super) fn all_targets(statement: &Node, test: impl Fn(&str, &str) -> bool) -
     };
     match &statement.node {
         Some(NodeEnum::AlterTableStmt(it)) => {
-            target(&it.relation) && it.cmds.iter().all(stays_within)
+            target(&it.relation) && it.cmds.iter().all(affects_only_target)
         }
         Some(NodeEnum::RenameStmt(it)) => {
             target(&it.relation) && it.behavior() != pb::DropBehavior::DropCascade
@@ -100,7 +100,7 @@ pub(super) fn all_targets(statement: &Node, test: impl Fn(&str, &str) -> bool) -
 
 /// Records the results for a whole query string. The kinds change only now, because the analysis of implicit
 /// code depends on them.
-pub(crate) fn conclude(
+pub(crate) fn finalize_ddl_facts(
     script: &ScriptEffects,
     destroys_existing: bool,
     resolver: &NameResolver<'_>,
@@ -115,9 +115,10 @@ pub(crate) fn conclude(
             !["", "pg_temp"].contains(&schema.as_str())
                 && resolver.catalog.base().relation(schema, name).is_none()
                 && script
-                    .made(schema, name, resolver)
+                    .find_created(schema, name, resolver)
                     .is_some_and(|it| it.content == RowOrigin::Own)
         };
-        collector.facts.defined.creates = script.made.names().filter(is_added).cloned().collect();
+        collector.facts.defined.creates =
+            script.created.names().filter(is_added).cloned().collect();
     }
 }

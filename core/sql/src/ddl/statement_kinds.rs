@@ -5,7 +5,7 @@ use writ_model::StatementKind as Kind;
 
 /// Returns the kind of a statement that neither reads nor writes rows and has no expression over
 /// them.
-pub(super) fn plain(statement: &NodeEnum) -> Option<Kind> {
+pub(super) fn rowless_statement_kind(statement: &NodeEnum) -> Option<Kind> {
     use NodeEnum as N;
     Some(match statement {
         N::CreateRoleStmt(_)

@@ -12,12 +12,12 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, Function, StatementKind};
 
-use super::definitions::range_parts;
-use super::statement_kinds::plain;
+use super::definitions::multirange_name;
+use super::statement_kinds::rowless_statement_kind;
 use crate::analyzer::{Analyzer, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_storable;
-use crate::names::search_path::{ResolvedRelation, schemas_of};
-use crate::routines::implicit_code::last_of;
+use crate::names::search_path::{ResolvedRelation, parse_search_path};
+use crate::routines::implicit_code::bare_type_name;
 use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
@@ -32,18 +32,18 @@ enum StoredContent {
 }
 
 /// Runs `analyse` on a DDL statement, and records the code that the statement stores.
-pub(super) fn record<'a>(
+pub(super) fn analyze_and_record<'a>(
     walk: &mut Analyzer<'a>,
     node: &mut Node,
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
 ) {
     // The facts come from the pass without masks.
     let Some(statement) =
-        node.node.as_mut().filter(|_| !walk.clause.planning && walk.rewriter.masks.is_none())
+        node.node.as_mut().filter(|_| !walk.clause.is_plan_only && walk.rewriter.masks.is_none())
     else {
         return analyse(walk, node);
     };
-    let relation = match content(walk.resolver.catalog.base(), statement) {
+    let relation = match stored_content(walk.resolver.catalog.base(), statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
             walk.collector.facts.defined.code.insert(code);
@@ -56,22 +56,23 @@ pub(super) fn record<'a>(
     // The analysis reports each function, type and view only once, so it starts without any.
     let before = (
         take(&mut walk.collector.facts.functions),
-        take(&mut walk.code.seen.types),
+        take(&mut walk.code.implicit_uses.types),
         take(&mut walk.resolver.views_seen),
     );
     analyse(walk, node);
     let functions = replace(&mut walk.collector.facts.functions, before.0);
-    let types = replace(&mut walk.code.seen.types, before.1);
+    let types = replace(&mut walk.code.implicit_uses.types, before.1);
     walk.resolver.views_seen.extend(before.2);
     let catalog = walk.resolver.catalog.base();
-    let unlisted = functions.iter().chain(&copied).filter(|name| !is_listed(catalog, name));
+    let unlisted =
+        functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
     let unlisted = unlisted.chain(types.iter().filter(|name| type_has_code(catalog, name)));
     walk.collector.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
     walk.collector.facts.functions.extend(functions);
-    walk.code.seen.types.extend(types);
+    walk.code.implicit_uses.types.extend(types);
 }
 
-fn content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
+fn stored_content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
     use NodeEnum as N;
     let expressions = |relation: Option<&pb::RangeVar>| {
         StoredContent::Expressions(relation.map(|it| it.relname.clone()).unwrap_or_default())
@@ -87,14 +88,14 @@ fn content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
         N::CreateTableAsStmt(it) if it.objtype() != pb::ObjectType::ObjectTable => {
             expressions(it.into.as_ref().and_then(|into| into.rel.as_ref()))
         }
-        N::CreateStatsStmt(it) => StoredContent::Expressions(dotted(&it.defnames)),
-        _ if stores_nothing(catalog, statement) => StoredContent::Nothing,
-        _ => StoredContent::Code(describe(statement)),
+        N::CreateStatsStmt(it) => StoredContent::Expressions(dotted_name(&it.defnames)),
+        _ if stores_no_code(catalog, statement) => StoredContent::Nothing,
+        _ => StoredContent::Code(describe_stored_code(statement)),
     }
 }
 
 /// Returns true for the DDL that neither stores code nor gives it another name or owner.
-fn stores_nothing(catalog: &Catalog, statement: &NodeEnum) -> bool {
+fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
     use NodeEnum as N;
     use pb::ObjectType as T;
     let has_functions = |schema: &str| catalog.functions().iter().any(|it| it.schema == schema);
@@ -118,7 +119,7 @@ fn stores_nothing(catalog: &Catalog, statement: &NodeEnum) -> bool {
         N::CreateRangeStmt(it) => {
             let name = parse::strings(&it.type_name);
             // A range type and its multirange type come with functions of their names.
-            range_parts(&it.params).is_some_and(|multirange| {
+            multirange_name(&it.params).is_some_and(|multirange| {
                 let mut constructors = name.last().into_iter().chain(&multirange);
                 constructors.all(|name| catalog.functions_named(name).next().is_none())
             }) && is_new_type_name(catalog, &name)
@@ -127,19 +128,19 @@ fn stores_nothing(catalog: &Catalog, statement: &NodeEnum) -> bool {
         N::RenameStmt(it) => match it.rename_type() {
             T::ObjectSchema => !has_functions(&it.subname),
             T::ObjectType => is_new_type_name(catalog, std::slice::from_ref(&it.newname)),
-            kind => is_passive(kind),
+            kind => runs_no_own_code(kind),
         },
-        N::AlterObjectSchemaStmt(it) => is_passive(it.object_type()),
-        N::AlterOwnerStmt(it) => is_passive(it.object_type()),
+        N::AlterObjectSchemaStmt(it) => runs_no_own_code(it.object_type()),
+        N::AlterOwnerStmt(it) => runs_no_own_code(it.object_type()),
         // These need the permission to administer the server, which includes running any code.
-        _ => plain(statement).is_some_and(|kind| {
+        _ => rowless_statement_kind(statement).is_some_and(|kind| {
             matches!(kind, StatementKind::Role | StatementKind::Grant | StatementKind::Server)
         }),
     }
 }
 
 /// Returns true if objects of this kind run no code under their own name or with their owner's rights.
-fn is_passive(kind: pb::ObjectType) -> bool {
+fn runs_no_own_code(kind: pb::ObjectType) -> bool {
     use pb::ObjectType as T;
     is_relation(kind)
         || matches!(
@@ -172,34 +173,34 @@ fn is_new_type_name(catalog: &Catalog, name: &[String]) -> bool {
     }
 }
 
-fn dotted(name: &[Node]) -> String {
+fn dotted_name(name: &[Node]) -> String {
     parse::strings(name).join(".")
 }
 
 /// Names the code that a statement stores, for policy, records and messages.
-fn describe(statement: &NodeEnum) -> String {
+fn describe_stored_code(statement: &NodeEnum) -> String {
     use NodeEnum as N;
     let on = |kind: &str, name: &str, table: &Option<pb::RangeVar>| {
         format!("{kind} {name} on {}", table.as_ref().map_or("", |it| &it.relname))
     };
     match statement {
         N::CreateFunctionStmt(it) if it.is_procedure => {
-            format!("procedure {}", dotted(&it.funcname))
+            format!("procedure {}", dotted_name(&it.funcname))
         }
-        N::CreateFunctionStmt(it) => format!("function {}", dotted(&it.funcname)),
+        N::CreateFunctionStmt(it) => format!("function {}", dotted_name(&it.funcname)),
         N::AlterFunctionStmt(it) => {
-            format!("function {}", dotted(it.func.as_ref().map_or(&[], |it| &it.objname)))
+            format!("function {}", dotted_name(it.func.as_ref().map_or(&[], |it| &it.objname)))
         }
         N::CreateTrigStmt(it) => on("trigger", &it.trigname, &it.relation),
         N::RuleStmt(it) => on("rule", &it.rulename, &it.relation),
         N::CreatePolicyStmt(it) => on("policy", &it.policy_name, &it.table),
         N::AlterPolicyStmt(it) => on("policy", &it.policy_name, &it.table),
-        N::CreateDomainStmt(it) => format!("domain {}", dotted(&it.domainname)),
-        N::AlterDomainStmt(it) => format!("domain {}", dotted(&it.type_name)),
+        N::CreateDomainStmt(it) => format!("domain {}", dotted_name(&it.domainname)),
+        N::AlterDomainStmt(it) => format!("domain {}", dotted_name(&it.type_name)),
         N::CreateCastStmt(_) => "a cast".to_owned(),
-        N::DefineStmt(it) => format!("the definition of {}", dotted(&it.defnames)),
-        N::CreateEnumStmt(it) => format!("type {}", dotted(&it.type_name)),
-        N::CreateRangeStmt(it) => format!("type {}", dotted(&it.type_name)),
+        N::DefineStmt(it) => format!("the definition of {}", dotted_name(&it.defnames)),
+        N::CreateEnumStmt(it) => format!("type {}", dotted_name(&it.type_name)),
+        N::CreateRangeStmt(it) => format!("type {}", dotted_name(&it.type_name)),
         N::RenameStmt(it) => format!("the code that is renamed to {}", it.newname),
         _ => "the code that this statement defines or changes".to_owned(),
     }
@@ -209,12 +210,12 @@ fn describe(statement: &NodeEnum) -> String {
 ///
 /// The analysis does not know types, so a call also counts as one of every overload. An extension's
 /// operators, and its overloads of listed functions, are therefore listed too.
-fn is_listed(catalog: &Catalog, function: &str) -> bool {
+fn is_allowlisted_function(catalog: &Catalog, function: &str) -> bool {
     let Some((schema, name)) = function.split_once('.') else { return false };
     let is_overload = |function: &Function| {
         let is_operator =
             || catalog.implicit_code().operators.iter().any(|it| it.function == function.oid);
-        is_of_extension(catalog, function.oid) && (is_storable(name) || is_operator())
+        is_extension_function(catalog, function.oid) && (is_storable(name) || is_operator())
     };
     let mut defined = catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
     match schema {
@@ -223,7 +224,7 @@ fn is_listed(catalog: &Catalog, function: &str) -> bool {
     }
 }
 
-fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
+fn is_extension_function(catalog: &Catalog, function: u32) -> bool {
     catalog.function_body(function).is_some_and(|body| body.extension.is_some())
 }
 
@@ -231,8 +232,10 @@ fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
 fn type_has_code(catalog: &Catalog, name: &str) -> bool {
     let code = catalog.implicit_code();
     let mut casts = code.casts.iter().filter(|it| it.target.contains('.'));
-    code.domains.iter().any(|it| !it.functions.is_empty() && last_of(&it.name) == name)
-        || casts.any(|it| last_of(&it.target) == name && !is_of_extension(catalog, it.function))
+    code.domains.iter().any(|it| !it.functions.is_empty() && bare_type_name(&it.name) == name)
+        || casts.any(|it| {
+            bare_type_name(&it.target) == name && !is_extension_function(catalog, it.function)
+        })
 }
 
 /// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new table.
@@ -308,7 +311,7 @@ fn is_own_sequence(
         return false;
     };
     // A qualified name has the syntax of a search path, with a dot for the comma.
-    let parts = schemas_of(&written.replace('.', ",")).unwrap_or_default();
+    let parts = parse_search_path(&written.replace('.', ",")).unwrap_or_default();
     let (schema, name) = match parts.as_slice() {
         [name] => ("", name),
         [schema, name] => (schema.as_str(), name),
@@ -320,14 +323,14 @@ fn is_own_sequence(
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }
         // A sequence is dropped with its owner, and its name may then find another.
-        _ if (script.dropped || script.temporary_gone)
+        _ if (script.dropped || script.temp_maybe_dropped)
             && schema.is_empty()
             && resolver.catalog.relations().any(|it| it.name == *name) =>
         {
             false
         }
         (ResolvedRelation::Temporary, _) => true,
-        (ResolvedRelation::Unknown, _) => script.made(schema, name, resolver).is_some(),
+        (ResolvedRelation::Unknown, _) => script.find_created(schema, name, resolver).is_some(),
         (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,
     }
 }
@@ -335,15 +338,18 @@ fn is_own_sequence(
 /// Returns the name in `nextval('name')` or `nextval('name'::regclass)`.
 fn nextval_argument<'n>(catalog: &Catalog, node: &'n Node) -> Option<&'n str> {
     let Some(NodeEnum::FuncCall(call)) = &node.node else { return None };
-    let is_built_in = matches!(dotted(&call.funcname).as_str(), "nextval" | "pg_catalog.nextval")
-        && catalog.functions_named("nextval").all(|it| it.oid < FIRST_USER_OID);
+    let is_built_in =
+        matches!(dotted_name(&call.funcname).as_str(), "nextval" | "pg_catalog.nextval")
+            && catalog.functions_named("nextval").all(|it| it.oid < FIRST_USER_OID);
     let [argument] = call.args.as_slice() else { return None };
     let argument = match &argument.node {
-        Some(NodeEnum::TypeCast(cast)) if dotted(&cast.type_name.as_ref()?.names) == "regclass" => {
+        Some(NodeEnum::TypeCast(cast))
+            if dotted_name(&cast.type_name.as_ref()?.names) == "regclass" =>
+        {
             cast.arg.as_deref()?
         }
         _ => argument,
     };
-    parse::constant(argument)
+    parse::string_constant(argument)
         .filter(|_| is_built_in && matches!(argument.node, Some(NodeEnum::AConst(_))))
 }

@@ -20,7 +20,7 @@ pub(super) fn is_temporary(
     resolver: &NameResolver<'_>,
 ) -> bool {
     let is_made = || match schema {
-        "" => script.made_schema(name, resolver).as_deref() == Some("pg_temp"),
+        "" => script.schema_of_created(name, resolver).as_deref() == Some("pg_temp"),
         schema => schema.starts_with("pg_temp"),
     };
     match resolver.names.resolve(resolver.catalog, schema, name) {
@@ -41,12 +41,12 @@ pub(super) fn changes_permanent(
 ) -> bool {
     use NodeEnum as N;
     match &statement.node {
-        _ if clause.planning => false,
+        _ if clause.is_plan_only => false,
         Some(N::CreateStmt(_) | N::CreateTableAsStmt(_) | N::ViewStmt(_) | N::CreateSeqStmt(_)) => {
             false
         }
-        Some(N::DropStmt(drop)) if script.drops_own(drop, resolver) => false,
-        _ => !new_relations::all_targets(statement, |schema, name| {
+        Some(N::DropStmt(drop)) if script.drops_only_temporary(drop, resolver) => false,
+        _ => !new_relations::all_targets_match(statement, |schema, name| {
             is_temporary(script, schema, name, resolver)
         }),
     }
@@ -57,8 +57,8 @@ pub(super) fn changes_permanent(
 pub(crate) fn correct_schemas(script: &ScriptEffects, collector: &mut FactCollector) {
     let temporary = Some("pg_temp".to_owned());
     let schemas = &mut collector.facts.defined.schemas;
-    if script.made.changes_permanent {
-        let has_unknown = script.made.names().any(|(schema, _)| schema.is_empty());
+    if script.created.changes_permanent {
+        let has_unknown = script.created.names().any(|(schema, _)| schema.is_empty());
         if has_unknown || schemas.iter().all(|schema| *schema == temporary) {
             schemas.insert(None);
         }
@@ -70,7 +70,11 @@ pub(crate) fn correct_schemas(script: &ScriptEffects, collector: &mut FactCollec
 impl ScriptEffects {
     /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
     /// This includes those that the query string created.
-    pub(crate) fn drops_own(&self, drop: &pb::DropStmt, resolver: &NameResolver<'_>) -> bool {
+    pub(crate) fn drops_only_temporary(
+        &self,
+        drop: &pb::DropStmt,
+        resolver: &NameResolver<'_>,
+    ) -> bool {
         let is_index = drop.remove_type() == pb::ObjectType::ObjectIndex;
         let own = |object: &Node| {
             let Some(NodeEnum::List(list)) = &object.node else { return false };
@@ -85,9 +89,9 @@ impl ScriptEffects {
                 ResolvedRelation::Unknown if is_index => false,
                 ResolvedRelation::Unknown => {
                     let made = self
-                        .made(schema, name, resolver)
+                        .find_created(schema, name, resolver)
                         .filter(|made| made.content == RowOrigin::Own);
-                    let place = self.made_schema(name, resolver);
+                    let place = self.schema_of_created(name, resolver);
                     made.is_some() && place.as_deref() == Some("pg_temp")
                 }
                 ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
@@ -101,28 +105,32 @@ impl ScriptEffects {
     }
 
     /// Returns true if a write affects only the session's own rows, because the table is temporary.
-    pub(crate) fn is_own(&self, relation: &pb::RangeVar, resolver: &NameResolver<'_>) -> bool {
+    pub(crate) fn is_temporary_target(
+        &self,
+        relation: &pb::RangeVar,
+        resolver: &NameResolver<'_>,
+    ) -> bool {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         if self.names_changed || self.definitions_changed {
             return false;
         }
         match (
-            self.made(schema, name, resolver),
+            self.find_created(schema, name, resolver),
             resolver.names.resolve(resolver.catalog, schema, name),
         ) {
             (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
                 made.content == RowOrigin::Own
-                    && !made.hooked
+                    && !made.has_write_hooks
                     && is_temporary(self, schema, name, resolver)
             }
-            (None, ResolvedRelation::Temporary) => !resolver.names.temp_active.contains(name),
+            (None, ResolvedRelation::Temporary) => !resolver.names.temp_with_code.contains(name),
             _ => false,
         }
     }
 
     /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records
     /// nothing, if any relation is not the session's own.
-    pub(crate) fn empties_own(
+    pub(crate) fn record_temp_truncate(
         &self,
         relations: &[Node],
         resolver: &NameResolver<'_>,
@@ -130,13 +138,13 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) -> bool {
         let is_own = |relation: &Node| match &relation.node {
-            Some(NodeEnum::RangeVar(relation)) => self.is_own(relation, resolver),
+            Some(NodeEnum::RangeVar(relation)) => self.is_temporary_target(relation, resolver),
             _ => false,
         };
         let all_own = relations.iter().all(is_own);
         if all_own {
-            collector.kind(Kind::Delete, clause);
-            collector.shown(WriteExtent::Bounded, 0, clause);
+            collector.add_kind(Kind::Delete, clause);
+            collector.record_extent(WriteExtent::Bounded, 0, clause);
         }
         all_own
     }

@@ -7,7 +7,7 @@ use writ_model::{Column, Relation};
 
 use crate::analyzer::{NameResolver, ScriptEffects};
 use crate::mask_sql::mask_expressions::split_type;
-use crate::names::scope::family;
+use crate::names::scope::inheritance_family;
 use crate::syntax_tree::parse;
 
 /// The integer types from narrow to wide, each with its name in the grammar and its name from
@@ -25,7 +25,7 @@ impl ScriptEffects {
         definition: Option<&Node>,
         resolver: &NameResolver<'_>,
     ) -> bool {
-        if resolver.is_checked_by_users(relation) {
+        if resolver.rewrite_runs_user_code(relation) {
             return false;
         }
         let Some(NodeEnum::ColumnDef(to)) = definition.and_then(|d| d.node.as_ref()) else {
@@ -33,14 +33,19 @@ impl ScriptEffects {
         };
         let Some(type_name) = &to.type_name else { return false };
         to.coll_clause.is_none()
-            && self.holds_all_of(&column.type_name, type_name, resolver)
+            && self.is_lossless_conversion(&column.type_name, type_name, resolver)
             && to
                 .raw_default
                 .as_deref()
                 .is_none_or(|using| is_cast_of(using, &column.name, type_name))
     }
 
-    fn holds_all_of(&self, from: &str, to: &pb::TypeName, resolver: &NameResolver<'_>) -> bool {
+    fn is_lossless_conversion(
+        &self,
+        from: &str,
+        to: &pb::TypeName,
+        resolver: &NameResolver<'_>,
+    ) -> bool {
         if !to.array_bounds.is_empty() || to.setof || to.pct_type {
             return false;
         }
@@ -49,7 +54,7 @@ impl ScriptEffects {
             // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
             // new object.
             [name]
-                if !self.has_changed(resolver)
+                if !self.has_stale_resolution(resolver)
                     && !resolver.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
             {
                 name.clone()
@@ -73,10 +78,10 @@ impl ScriptEffects {
 impl NameResolver<'_> {
     /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
     /// generated columns or indexes.
-    fn is_checked_by_users(&self, relation: &Relation) -> bool {
+    fn rewrite_runs_user_code(&self, relation: &Relation) -> bool {
         let looks =
             |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
-        let family = family(self.catalog, relation, false);
+        let family = inheritance_family(self.catalog, relation, false);
         family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
     }
 }
@@ -100,7 +105,7 @@ fn is_cast_of(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
             let same = cast
                 .type_name
                 .as_ref()
-                .is_some_and(|t| parse::same(&as_type(t), &as_type(type_name)));
+                .is_some_and(|t| parse::same_expression(&as_type(t), &as_type(type_name)));
             same && cast.arg.as_deref().is_some_and(|arg| is_cast_of(arg, column, type_name))
         }
         _ => false,

@@ -14,12 +14,12 @@ use writ_model::{
     StatementKind as Kind,
 };
 
-use super::{ImpactContext, qualified, with_partitions};
+use super::{ImpactContext, qualified_name, with_partitions};
 use crate::mask_sql::mask;
 use crate::masking::constraint_oracles;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::analyze_body;
-use crate::sql_text::template::words;
+use crate::sql_text::template::normalized_words;
 use crate::syntax_tree::{limits, parse};
 use crate::{builtin_functions, masks_of};
 
@@ -42,7 +42,7 @@ pub struct DryRunScope {
     /// The tables whose defaults the statement itself may use.
     defaulted: BTreeSet<u32>,
     /// The functions of the triggers that can fire.
-    fired: BTreeSet<u32>,
+    trigger_functions: BTreeSet<u32>,
 }
 
 /// A condition that the catalog snapshot cannot decide. The dry run is skipped if the query returns a row.
@@ -66,7 +66,7 @@ impl DryRunScope {
         };
         let (written, masked, defaulted) =
             (any(&self.written), any(&self.masked), any(&self.defaulted));
-        let fired = any(&self.fired);
+        let fired = any(&self.trigger_functions);
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
         let reads_rows = format!(
@@ -108,7 +108,8 @@ pub fn dry_run_scope(
         return Err("Writ cannot analyze all of the statement".to_owned());
     }
     let uses_defaults = facts.kinds.contains(&Kind::Insert)
-        || words(text).is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
+        || normalized_words(text)
+            .is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
     let check = || {
         let mut check = DryRunCheck {
             context,
@@ -120,10 +121,10 @@ pub fn dry_run_scope(
         check.scope.reads.extend(facts.writes.iter().cloned());
         let targets = facts.writes.iter().flat_map(|it| with_partitions(context.catalog, it.oid));
         check.scope.defaulted.extend(targets.filter(|_| uses_defaults));
-        let result = check.statement(facts, None).map(|()| check.scope);
+        let result = check.check_statement(facts, None).map(|()| check.scope);
         Ok((!check.is_too_deep).then_some(result))
     };
-    parse::with_stack("", 0, check)
+    parse::with_enough_stack("", 0, check)
         .unwrap_or_else(|_| Err("its triggers are too complex".to_owned()))
 }
 
@@ -137,27 +138,31 @@ struct DryRunCheck<'c> {
     is_too_deep: bool,
 }
 
-fn named(function: &Function) -> String {
+fn function_display_name(function: &Function) -> String {
     display_name(&format!("{}.{}", function.schema, function.name))
 }
 
-fn uses_masked(what: &str) -> String {
+fn masked_data_reason(what: &str) -> String {
     format!("{what} uses data that is masked for the requester")
 }
 
 impl<'c> DryRunCheck<'c> {
     /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the
     /// table whose row the code can see.
-    fn statement(&mut self, facts: &StatementFacts, row: Option<&Relation>) -> Result<(), String> {
+    fn check_statement(
+        &mut self,
+        facts: &StatementFacts,
+        row: Option<&Relation>,
+    ) -> Result<(), String> {
         let catalog = self.context.catalog;
         self.scope.reads.extend(facts.reads.iter().cloned());
         for oid in facts.reads.iter().flat_map(|read| with_partitions(catalog, read.oid)) {
             let on_read =
                 |hook: &RelationHook| matches!(hook.event, HookEvent::Policy | HookEvent::Virtual);
-            self.hooks(oid, on_read)?;
+            self.check_hooks(oid, on_read)?;
         }
-        let events = WriteEvents::of(facts, catalog);
-        facts.writes.iter().try_for_each(|write| self.written(write.oid, &events))?;
+        let events = WriteEvents::from_facts(facts, catalog);
+        facts.writes.iter().try_for_each(|write| self.check_written_table(write.oid, &events))?;
         for name in &facts.functions {
             let (schema, short) = name.split_once('.').unwrap_or_default();
             let mut overloads =
@@ -168,13 +173,13 @@ impl<'c> DryRunCheck<'c> {
             // `written` has checked the triggers that can fire.
             overloads
                 .filter(|it| !catalog.implicit_code().is_trigger_function(it.oid))
-                .try_for_each(|function| self.function(function, row))?;
+                .try_for_each(|function| self.check_function(function, row))?;
         }
         Ok(())
     }
 
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
-    fn written(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
+    fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let ImpactContext { catalog, masks, .. } = self.context;
         for table in
             with_partitions(catalog, oid).into_iter().filter_map(|it| catalog.relation_by_oid(it))
@@ -182,16 +187,16 @@ impl<'c> DryRunCheck<'c> {
             if !self.writes.insert((table.oid, events.clone())) {
                 continue;
             }
-            self.hooks(table.oid, |hook| events.can_run(hook, catalog))?;
-            let fired = catalog.hooks(table.oid).filter(|hook| events.can_run(hook, catalog));
-            self.scope.fired.extend(fired.map(|hook| hook.function));
+            self.check_hooks(table.oid, |hook| events.can_fire(hook, catalog))?;
+            let fired = catalog.hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
+            self.scope.trigger_functions.extend(fired.map(|hook| hook.function));
             self.scope.written.insert(table.oid);
             if !masks_of(catalog, masks, table).is_empty() {
                 self.scope.masked.insert(table.oid);
             }
             let keys = catalog
                 .constraints(table.oid)
-                .filter(|key| events.cascades() && key.referenced == table.oid);
+                .filter(|key| events.can_cascade() && key.referenced == table.oid);
             for key in keys {
                 let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
                 // An action can also violate another constraint on the key's columns.
@@ -199,12 +204,12 @@ impl<'c> DryRunCheck<'c> {
                     other.relation == child.oid
                         && other.columns.iter().any(|it| key.columns.contains(it))
                 });
-                if self.has_masked(table, &key.referenced_columns)
-                    || related.any(|it| self.has_masked(child, &it.columns))
+                if self.has_masked_column(table, &key.referenced_columns)
+                    || related.any(|it| self.has_masked_column(child, &it.columns))
                 {
-                    return Err(uses_masked(&format!(
+                    return Err(masked_data_reason(&format!(
                         "a foreign key of {}",
-                        display_name(&qualified(child))
+                        display_name(&qualified_name(child))
                     )));
                 }
                 if key.acts && key.kind == RelationConstraintKind::Foreign {
@@ -219,31 +224,39 @@ impl<'c> DryRunCheck<'c> {
                         columns,
                         through_view: false,
                     });
-                    self.written(child.oid, &events.with_moves(table).cascaded())?;
+                    self.check_written_table(
+                        child.oid,
+                        &events.with_partition_moves(table).cascade_events(),
+                    )?;
                 }
             }
         }
         Ok(())
     }
 
-    fn has_masked(&self, table: &Relation, numbers: &[i16]) -> bool {
+    fn has_masked_column(&self, table: &Relation, numbers: &[i16]) -> bool {
         let masked = masks_of(self.context.catalog, self.context.masks, table);
         table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
     }
 
-    fn hooks(&mut self, oid: u32, runs: impl Fn(&RelationHook) -> bool) -> Result<(), String> {
+    fn check_hooks(
+        &mut self,
+        oid: u32,
+        runs: impl Fn(&RelationHook) -> bool,
+    ) -> Result<(), String> {
         let catalog = self.context.catalog;
         let Some(table) = catalog.relation_by_oid(oid) else { return Ok(()) };
-        let name = || display_name(&qualified(table));
+        let name = || display_name(&qualified_name(table));
         if table.kind == RelationKind::ForeignTable {
             return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
         }
         for hook in catalog.hooks(oid).filter(|hook| runs(hook)) {
             match catalog.function_by_oid(hook.function) {
                 _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
-                Some(function) => {
-                    self.function(function, (hook.event == HookEvent::Trigger).then_some(table))?
-                }
+                Some(function) => self.check_function(
+                    function,
+                    (hook.event == HookEvent::Trigger).then_some(table),
+                )?,
                 None if hook.function == 0 => {}
                 None => return Err(format!("Writ cannot analyze a function of {}", name())),
             }
@@ -251,7 +264,11 @@ impl<'c> DryRunCheck<'c> {
         Ok(())
     }
 
-    fn function(&mut self, function: &Function, row: Option<&Relation>) -> Result<(), String> {
+    fn check_function(
+        &mut self,
+        function: &Function,
+        row: Option<&Relation>,
+    ) -> Result<(), String> {
         let ImpactContext { catalog, names, masks, .. } = self.context;
         if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
             return Ok(());
@@ -261,13 +278,15 @@ impl<'c> DryRunCheck<'c> {
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
         if is_compiled {
             let is_undone = ["pg_notify", "current_setting"].contains(&&*function.name)
-                || builtin_functions::is_plain(function) && function.name != "nextval";
-            let name = named(function).replace("pg_catalog.", "");
+                || builtin_functions::only_computes_or_reads(function)
+                    && function.name != "nextval";
+            let name = function_display_name(function).replace("pg_catalog.", "");
             return is_undone.then_some(()).ok_or(format!("a rollback may not undo {name}()"));
         }
-        let unknown = || format!("Writ cannot analyze the function {}", named(function));
+        let unknown =
+            || format!("Writ cannot analyze the function {}", function_display_name(function));
         let text = body.filter(|_| self.seen.len() < CHECKED_MAX).ok_or_else(unknown)?;
-        self.is_too_deep |= !parse::fits_here(limits::check(text).map_err(|_| unknown())?);
+        self.is_too_deep |= !parse::fits_on_stack(limits::check(text).map_err(|_| unknown())?);
         let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
         let facts = analyzed.flatten().ok_or_else(unknown)?;
         // Variables look like unknown columns. Functions are checked one by one below.
@@ -285,15 +304,18 @@ impl<'c> DryRunCheck<'c> {
             catalog.relation_by_oid(used.oid).filter(|it| !masks_of(catalog, masks, it).is_empty())
         };
         let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
-        if mask::touched(catalog.into(), masks, &facts)
-            || !constraint_oracles::of(catalog, masks, &facts).is_empty()
+        if mask::reads_masked_column(catalog.into(), masks, &facts)
+            || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
             || masks.guesses_per_row(&facts) > 0
             || used.any(|table| table.row_security)
             || row.is_some_and(|table| self.reads_masked_row(table, text))
         {
-            return Err(uses_masked(&format!("the function {}", named(function))));
+            return Err(masked_data_reason(&format!(
+                "the function {}",
+                function_display_name(function)
+            )));
         }
-        self.statement(&facts, None)
+        self.check_statement(&facts, None)
     }
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
@@ -313,7 +335,7 @@ impl<'c> DryRunCheck<'c> {
         if masked.is_empty() {
             return false;
         }
-        let Some(words) = words(text) else { return true };
+        let Some(words) = normalized_words(text) else { return true };
         let is_row = |word: &str| matches!(word.trim_matches('"'), "new" | "old");
         let is_open = |field: &str| {
             let name = field.trim_matches('"');
@@ -327,7 +349,7 @@ impl<'c> DryRunCheck<'c> {
                 ["return", row, ";", rest @ ..] if is_row(row) => rest,
                 ["return", "coalesce", "(", "new", ",", "old", ")", ";", rest @ ..] => rest,
                 [row, ".", field, rest @ ..] if is_row(row) && is_open(field) => rest,
-                [word, ..] if is_row(word) || is_indirect(word) => return true,
+                [word, ..] if is_row(word) || is_indirect_reference(word) => return true,
                 [_, rest @ ..] => rest,
             };
         }
@@ -335,7 +357,7 @@ impl<'c> DryRunCheck<'c> {
 }
 
 /// Returns true if a word could name a variable in another way: by its number, or with escapes.
-fn is_indirect(word: &str) -> bool {
+fn is_indirect_reference(word: &str) -> bool {
     word.get(1..).is_some_and(|rest| {
         rest.starts_with("&\"") || word.starts_with('$') && rest.parse::<u32>().is_ok()
     })

@@ -9,7 +9,7 @@ use writ_model::approval::impact::TableLock;
 use writ_model::catalog::Volatility;
 use writ_model::{Relation, StatementFacts, StatementKind as Kind};
 
-use super::{ImpactContext, qualified};
+use super::{ImpactContext, qualified_name};
 use crate::mask_sql::mask_expressions::split_type;
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
@@ -37,7 +37,7 @@ impl LockMode {
 }
 
 /// Returns the locks that the statements of `text` take on existing relations.
-pub(super) fn of<'c>(
+pub(super) fn find_locks<'c>(
     text: &str,
     facts: &StatementFacts,
     context: ImpactContext<'c>,
@@ -50,17 +50,20 @@ pub(super) fn of<'c>(
     let find = || {
         let mut finder = LockFinder { context, text, found: Vec::new() };
         for raw in &parse::parse(text)?.stmts {
-            raw.stmt.iter().filter_map(|it| it.node.as_ref()).for_each(|it| finder.statement(it));
+            raw.stmt
+                .iter()
+                .filter_map(|it| it.node.as_ref())
+                .for_each(|it| finder.add_statement_locks(it));
         }
         let locks = finder.found.into_iter().map(|(table, mode, rewrites)| {
             (
                 table.oid,
-                TableLock { table: qualified(table), mode: mode.name().to_owned(), rewrites },
+                TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites },
             )
         });
         Ok(Some(locks.collect::<Vec<_>>()))
     };
-    let found = parse::with_stack(text, 0, find).unwrap_or_default().into_iter();
+    let found = parse::with_enough_stack(text, 0, find).unwrap_or_default().into_iter();
     found.filter_map(|(oid, lock)| Some((context.catalog.relation_by_oid(oid)?, lock))).collect()
 }
 
@@ -82,11 +85,11 @@ impl<'c> LockFinder<'c, '_> {
         }
     }
 
-    fn table(&self, name: Option<&pb::RangeVar>) -> Option<&'c Relation> {
+    fn resolve_table(&self, name: Option<&pb::RangeVar>) -> Option<&'c Relation> {
         name.and_then(|name| self.resolve(&name.schemaname, &name.relname))
     }
 
-    fn lock(&mut self, table: Option<&'c Relation>, mode: LockMode, rewrites: bool) {
+    fn add_lock(&mut self, table: Option<&'c Relation>, mode: LockMode, rewrites: bool) {
         let Some(table) = table else { return };
         match self.found.iter_mut().find(|(known, ..)| known.oid == table.oid) {
             Some(known) => *known = (table, known.1.max(mode), known.2 || rewrites),
@@ -94,16 +97,18 @@ impl<'c> LockFinder<'c, '_> {
         }
     }
 
-    fn statement(&mut self, node: &NodeEnum) {
+    fn add_statement_locks(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
         let unless = |is_weak, weak, strong| if is_weak { weak } else { strong };
         let (name, mode, rewrites) = match node {
-            N::AlterTableStmt(it) => return self.alter(it),
-            N::DropStmt(it) => return it.objects.iter().for_each(|object| self.drop(it, object)),
-            N::TruncateStmt(it) => return self.each(&it.relations, AccessExclusive, false),
+            N::AlterTableStmt(it) => return self.add_alter_locks(it),
+            N::DropStmt(it) => {
+                return it.objects.iter().for_each(|object| self.add_drop_locks(it, object));
+            }
+            N::TruncateStmt(it) => return self.add_locks(&it.relations, AccessExclusive, false),
             N::VacuumStmt(it) => {
                 let is_full = has_option(&it.options, "full");
-                return self.each(
+                return self.add_locks(
                     &it.rels,
                     unless(!is_full, ShareUpdateExclusive, AccessExclusive),
                     is_full,
@@ -129,21 +134,21 @@ impl<'c> LockFinder<'c, '_> {
             N::AlterPolicyStmt(it) => (&it.table, AccessExclusive, false),
             _ => return,
         };
-        self.lock(self.table(name.as_ref()), mode, rewrites);
+        self.add_lock(self.resolve_table(name.as_ref()), mode, rewrites);
     }
 
-    fn each(&mut self, tables: &[Node], mode: LockMode, rewrites: bool) {
+    fn add_locks(&mut self, tables: &[Node], mode: LockMode, rewrites: bool) {
         for table in tables {
             let name = match &table.node {
                 Some(NodeEnum::RangeVar(name)) => Some(name),
                 Some(NodeEnum::VacuumRelation(it)) => it.relation.as_ref(),
                 _ => None,
             };
-            self.lock(self.table(name), mode, rewrites);
+            self.add_lock(self.resolve_table(name), mode, rewrites);
         }
     }
 
-    fn drop(&mut self, statement: &pb::DropStmt, object: &Node) {
+    fn add_drop_locks(&mut self, statement: &pb::DropStmt, object: &Node) {
         use pb::ObjectType as T;
         let Some(NodeEnum::List(list)) = &object.node else { return };
         let mut parts = parse::strings(&list.items);
@@ -153,26 +158,33 @@ impl<'c> LockFinder<'c, '_> {
             _ => return,
         }
         let (name, schema) = (parts.pop().unwrap_or_default(), parts.pop().unwrap_or_default());
-        self.lock(self.resolve(&schema, &name), AccessExclusive, false);
+        self.add_lock(self.resolve(&schema, &name), AccessExclusive, false);
     }
 
-    fn alter(&mut self, statement: &pb::AlterTableStmt) {
+    fn add_alter_locks(&mut self, statement: &pb::AlterTableStmt) {
         use pb::AlterTableType as A;
-        let table = self.table(statement.relation.as_ref());
+        let table = self.resolve_table(statement.relation.as_ref());
         for command in &statement.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
             let definition = command.def.as_deref().and_then(|it| it.node.as_ref());
             let (mode, rewrites) = match (command.subtype(), definition) {
                 (A::AtAddConstraint, Some(NodeEnum::Constraint(key))) if key.pktable.is_some() => {
-                    self.lock(self.table(key.pktable.as_ref()), ShareRowExclusive, false);
+                    self.add_lock(
+                        self.resolve_table(key.pktable.as_ref()),
+                        ShareRowExclusive,
+                        false,
+                    );
                     (ShareRowExclusive, false)
                 }
                 (A::AtAddColumn, Some(NodeEnum::ColumnDef(it))) => {
-                    (AccessExclusive, self.fills(it))
+                    (AccessExclusive, self.needs_backfill(it))
                 }
                 (A::AtAlterColumnType, Some(NodeEnum::ColumnDef(it))) => {
                     let column = table.and_then(|table| table.column(&command.name));
-                    (AccessExclusive, !column.is_some_and(|from| is_relabeled(&from.type_name, it)))
+                    (
+                        AccessExclusive,
+                        !column.is_some_and(|from| is_string_widening(&from.type_name, it)),
+                    )
                 }
                 (A::AtSetTableSpace | A::AtSetLogged | A::AtSetUnLogged, _)
                 | (A::AtSetAccessMethod | A::AtSetExpression, _) => (AccessExclusive, true),
@@ -184,12 +196,12 @@ impl<'c> LockFinder<'c, '_> {
                 | (A::AtSetRelOptions | A::AtResetRelOptions, _) => (ShareUpdateExclusive, false),
                 _ => (AccessExclusive, false),
             };
-            self.lock(table, mode, rewrites);
+            self.add_lock(table, mode, rewrites);
         }
     }
 
     /// Returns true if a new column needs a value of its own in each existing row.
-    fn fills(&self, column: &pb::ColumnDef) -> bool {
+    fn needs_backfill(&self, column: &pb::ColumnDef) -> bool {
         use pb::ConstrType as C;
         let catalog = self.context.catalog;
         let calls_volatile = |from: i32| {
@@ -211,7 +223,7 @@ impl<'c> LockFinder<'c, '_> {
             },
             _ => false,
         };
-        let type_name = type_of(column).map(|(name, _)| name).unwrap_or_default();
+        let type_name = column_type(column).map(|(name, _)| name).unwrap_or_default();
         let is_domain = |it: &writ_model::implicit_code::UserDomain| {
             it.name.ends_with(&format!(".{type_name}"))
         };
@@ -222,15 +234,15 @@ impl<'c> LockFinder<'c, '_> {
 }
 
 /// Returns the unqualified name of a column's type, and its length if it has one.
-fn type_of(column: &pb::ColumnDef) -> Option<(String, Option<usize>)> {
+fn column_type(column: &pb::ColumnDef) -> Option<(String, Option<usize>)> {
     let type_name = column.type_name.as_ref().filter(|it| it.array_bounds.is_empty())?;
     let length = type_name.typmods.first().and_then(crate::ddl::type_widening::integer_constant);
     Some((parse::strings(&type_name.names).pop()?, length))
 }
 
 /// Returns true if a change of type keeps the stored values: a string type that only gets longer.
-fn is_relabeled(from: &str, to: &pb::ColumnDef) -> bool {
-    let (Some((name, length)), (base, before)) = (type_of(to), split_type(from)) else {
+fn is_string_widening(from: &str, to: &pb::ColumnDef) -> bool {
+    let (Some((name, length)), (base, before)) = (column_type(to), split_type(from)) else {
         return false;
     };
     to.raw_default.is_none()

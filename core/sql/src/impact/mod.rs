@@ -32,17 +32,17 @@ pub struct ImpactContext<'a> {
     pub tag_of: &'a (dyn Fn(&ColumnRef) -> Option<String> + Sync),
 }
 
-fn qualified(relation: &Relation) -> String {
+fn qualified_name(relation: &Relation) -> String {
     format!("{}.{}", relation.schema, relation.name)
 }
 
 /// Returns the impact of query strings, each given with its facts. The report has no dry run.
 #[must_use]
-pub fn impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
+pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
     let (mut impact, mut changed) = (Impact::default(), Vec::new());
     for (text, facts) in statements {
-        let locks = locks::of(text, facts, context);
-        let mut tables = written(facts, context);
+        let locks = locks::find_locks(text, facts, context);
+        let mut tables = written_tables(facts, context);
         // DDL changes the table that it locks, though it may write none of its columns.
         let altered = locks.iter().map(|(relation, _)| *relation);
         let altered = altered.filter(|it| tables.iter().all(|(known, ..)| known.oid != it.oid));
@@ -51,12 +51,12 @@ pub fn impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>
             changed.push(table);
             impact.writes.insert(WrittenTable {
                 cause,
-                table: qualified(table),
-                via: via.map(qualified),
+                table: qualified_name(table),
+                via: via.map(qualified_name),
             });
         }
         impact.locks.extend(locks.into_iter().map(|(_, lock)| lock));
-        impact.flows.extend(flows(text, facts, context));
+        impact.flows.extend(sensitive_flows(text, facts, context));
     }
     impact.views = dependent_views(changed, context.catalog);
     impact.truncate();
@@ -68,7 +68,7 @@ type ReachedTable<'c> = (&'c Relation, WriteCause, Option<&'c Relation>);
 
 /// Returns the tables that a statement may write, each with the shortest way to it. A partition
 /// counts as its parent.
-fn written<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<ReachedTable<'c>> {
+fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<ReachedTable<'c>> {
     let ImpactContext { catalog, names, .. } = context;
     let has = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
     let removes = has(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
@@ -100,7 +100,7 @@ fn written<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<Reache
             let events = if found.iter().any(|it| it.1 == WriteCause::Trigger) {
                 WriteEvents::ANY
             } else {
-                WriteEvents::of(facts, catalog).at(oid, catalog, &seen)
+                WriteEvents::from_facts(facts, catalog).for_table(oid, catalog, &seen)
             };
             let targets = if fires {
                 written_by_triggers_of(oid, events, catalog, names)
@@ -140,7 +140,7 @@ fn dependent_views<'c>(
         if !seen.insert(table.oid) {
             continue;
         }
-        let name = qualified(table);
+        let name = qualified_name(table);
         for (view, definition) in views.iter().filter(|(_, text)| text.contains(&table.name)) {
             let text = definition.replace('"', "");
             let is_word = |c: char| c.is_alphanumeric() || c == '_';
@@ -149,7 +149,7 @@ fn dependent_views<'c>(
                     && !text.get(at + name.len()..).is_some_and(|after| after.starts_with(is_word))
             };
             if view.oid != table.oid && text.match_indices(&name).any(is_whole) {
-                found.insert(DependentView { view: qualified(view), reads: name.clone() });
+                found.insert(DependentView { view: qualified_name(view), reads: name.clone() });
                 tables.push(view);
             }
         }
@@ -159,7 +159,11 @@ fn dependent_views<'c>(
 
 /// Returns the sensitive columns whose values a statement stores elsewhere. Where the lineage of a
 /// value is not known, every sensitive column that the statement reads counts.
-fn flows(text: &str, facts: &StatementFacts, context: ImpactContext<'_>) -> Vec<SensitiveFlow> {
+fn sensitive_flows(
+    text: &str,
+    facts: &StatementFacts,
+    context: ImpactContext<'_>,
+) -> Vec<SensitiveFlow> {
     let ImpactContext { catalog, names, masks, tag_of } = context;
     let columns_of = |read: &RelationUse| {
         let relation = catalog.relation_by_oid(read.oid);
@@ -178,7 +182,7 @@ fn flows(text: &str, facts: &StatementFacts, context: ImpactContext<'_>) -> Vec<
     let lineage = analyze(text, catalog, names).lineage(catalog, names);
     let unknown = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
     let stored = lineage.assignments.iter().filter_map(|(target, value)| {
-        Some((qualified(catalog.relation_by_oid(target.relation)?), Some(*target), value))
+        Some((qualified_name(catalog.relation_by_oid(target.relation)?), Some(*target), value))
     });
     let mut stored: Vec<_> = stored.collect();
     if stored.is_empty()
@@ -197,7 +201,7 @@ fn flows(text: &str, facts: &StatementFacts, context: ImpactContext<'_>) -> Vec<
                 writ_model::lineage::SourceColumn { relation: relation.oid, column: column.number };
             if target != Some(source) && (is_unknown || value.sources.contains(&source)) {
                 found.push(SensitiveFlow {
-                    column: format!("{}.{}", qualified(relation), column.name),
+                    column: format!("{}.{}", qualified_name(relation), column.name),
                     tag: tag.clone(),
                     into: into.clone(),
                     masked: crate::masks_of(catalog, masks, relation).contains_key(&column.name),

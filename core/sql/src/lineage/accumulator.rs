@@ -8,21 +8,21 @@ pub(super) struct LineageAccumulator {
     pub(super) unknown: bool,
     pub(super) aggregate: bool,
     /// True if an input value is already a transformation of other columns.
-    pub(super) made: bool,
+    pub(super) is_transformed: bool,
 }
 
 impl LineageAccumulator {
     pub(super) fn new() -> Self {
-        Self { sources: Vec::new(), unknown: false, aggregate: false, made: false }
+        Self { sources: Vec::new(), unknown: false, aggregate: false, is_transformed: false }
     }
 
-    pub(super) fn value(mut self, identity: bool) -> ValueLineage {
-        sort(&mut self.sources);
+    pub(super) fn into_lineage(mut self, identity: bool) -> ValueLineage {
+        sort_and_dedup(&mut self.sources);
         let derivation = match (self.unknown, self.aggregate, self.sources.is_empty()) {
             (true, ..) => Derivation::Unknown,
             (_, true, _) => Derivation::Aggregate,
             (.., true) => Derivation::Constant,
-            _ if identity && !self.made => Derivation::Identity,
+            _ if identity && !self.is_transformed => Derivation::Identity,
             _ => Derivation::Transform,
         };
         ValueLineage { derivation, sources: self.sources }
@@ -32,11 +32,11 @@ impl LineageAccumulator {
         self.sources.extend_from_slice(&value.sources);
         self.unknown |= value.derivation == Derivation::Unknown;
         self.aggregate |= value.derivation == Derivation::Aggregate;
-        self.made |= value.derivation == Derivation::Transform;
+        self.is_transformed |= value.derivation == Derivation::Transform;
     }
 }
 
-pub(super) fn sort<T: Ord>(items: &mut Vec<T>) {
+pub(super) fn sort_and_dedup<T: Ord>(items: &mut Vec<T>) {
     items.sort_unstable();
     items.dedup();
 }

@@ -16,9 +16,9 @@ const VISITS_MAX: usize = 100_000;
 /// Returns the assignments in `text` whose values come from columns, in order. SQL that cannot be parsed has none.
 #[must_use]
 pub fn column_assignments(text: &str) -> Vec<ColumnAssignment> {
-    let found = parse::with_stack(text, 0, || {
+    let found = parse::with_enough_stack(text, 0, || {
         let statements = parse::parse(text)?.stmts.into_iter().filter_map(|raw| raw.stmt?.node);
-        Ok(Some(statements.flat_map(of_statement).collect()))
+        Ok(Some(statements.flat_map(statement_assignments).collect()))
     });
     found.unwrap_or_default()
 }
@@ -38,32 +38,32 @@ struct NameCollector {
 }
 
 impl NameCollector {
-    fn sources(&mut self, value: &mut impl Children) -> BTreeSet<String> {
+    fn collect_sources(&mut self, value: &mut impl Children) -> BTreeSet<String> {
         let outer = std::mem::take(&mut self.columns);
         value.children(self);
         std::mem::replace(&mut self.columns, outer)
     }
 
     /// Records a SET list.
-    fn set(&mut self, targets: &mut [Node]) {
+    fn record_set_list(&mut self, targets: &mut [Node]) {
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = &mut target.node else { continue };
-            let sources = self.sources(&mut target.val);
+            let sources = self.collect_sources(&mut target.val);
             self.assigned.push((AssignedColumn::Named(target.name.clone()), sources));
         }
     }
 
     /// Records that the rows of `query` are stored in `columns`, or by position if there is no such list.
-    fn fill(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
-        self.sources(query);
+    fn record_stored_query(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
+        self.collect_sources(query);
         [&mut query.larg, &mut query.rarg]
             .into_iter()
             .flatten()
-            .for_each(|it| self.fill(it, columns));
+            .for_each(|it| self.record_stored_query(it, columns));
         if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
-            && self.sources(value).contains("*")
+            && self.collect_sources(value).contains("*")
         {
-            return self.fill_from(from, columns);
+            return self.record_stored_from_item(from, columns);
         }
         // A loop inserts one row at a time. Longer lists are constants.
         let rows = query.values_lists.iter_mut().filter_map(|it| {
@@ -72,7 +72,7 @@ impl NameCollector {
         for (position, value) in
             rows.take(1).chain([&mut query.target_list]).flat_map(|it| it.iter_mut().enumerate())
         {
-            let sources = self.sources(value);
+            let sources = self.collect_sources(value);
             let column = match columns.get(position).and_then(|it| it.node.as_ref()) {
                 // The later positions are unknown.
                 _ if sources.contains("*") => return,
@@ -83,18 +83,18 @@ impl NameCollector {
         }
     }
 
-    /// Like [`Self::fill`], for all columns of one FROM item.
-    fn fill_from(&mut self, from: &Node, columns: &[Node]) {
+    /// Like [`Self::record_stored_query`], for all columns of one FROM item.
+    fn record_stored_from_item(&mut self, from: &Node, columns: &[Node]) {
         match &from.node {
             Some(NodeEnum::RangeSubselect(it)) => {
-                self.fill(&mut query(it.subquery.clone()), columns)
+                self.record_stored_query(&mut into_select(it.subquery.clone()), columns)
             }
             Some(NodeEnum::RangeVar(table)) => {
                 // Each query is followed once, because it may be recursive.
                 let named: Vec<_> =
                     self.named_queries.extract_if(.., |it| it.0 == table.relname).collect();
                 match named.into_iter().next() {
-                    Some((_, inner)) => self.fill(&mut query(inner), columns),
+                    Some((_, inner)) => self.record_stored_query(&mut into_select(inner), columns),
                     None if columns.is_empty() => self.assign_all(AssignedColumn::All),
                     None => self.assign_all(AssignedColumn::AllByName),
                 }
@@ -108,23 +108,23 @@ impl NameCollector {
     }
 
     /// Visits a subquery, whose output columns get new `names`.
-    fn subquery(&mut self, inner: &mut Option<Box<Node>>, names: &[Node]) {
+    fn visit_subquery(&mut self, inner: &mut Option<Box<Node>>, names: &[Node]) {
         inner.children(self);
         let Some(NodeEnum::SelectStmt(inner)) = inner.as_mut().and_then(|it| it.node.as_mut())
         else {
             return;
         };
         for (name, value) in parse::strings(names).into_iter().zip(&mut inner.target_list) {
-            let sources = self.sources(value);
+            let sources = self.collect_sources(value);
             self.aliases.push((name, sources));
         }
     }
 
     /// Records that a new table is made from `query`.
-    fn create(&mut self, query: &mut pb::SelectStmt) {
-        self.fill(query, &[]);
-        self.set(&mut query.target_list);
-        if self.sources(query).contains("*") {
+    fn record_create_as(&mut self, query: &mut pb::SelectStmt) {
+        self.record_stored_query(query, &[]);
+        self.record_set_list(&mut query.target_list);
+        if self.collect_sources(query).contains("*") {
             self.assigned
                 .extend(self.aliases.iter().cloned().map(|it| (AssignedColumn::Named(it.0), it.1)));
             self.assign_all(AssignedColumn::AllByName);
@@ -139,25 +139,24 @@ impl Visitor for NameCollector {
             None => {}
             Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
             Some(NodeEnum::ResTarget(it)) => {
-                let sources = self.sources(&mut it.val);
+                let sources = self.collect_sources(&mut it.val);
                 self.columns.extend(sources.clone());
                 self.aliases.push((it.name.clone(), sources));
             }
             Some(NodeEnum::FuncCall(it))
-                if it.funcname.last().and_then(parse::string) == Some("count") => {}
+                if it.funcname.last().and_then(parse::as_string) == Some("count") => {}
             Some(NodeEnum::FuncCall(it)) => it.args.children(self),
-            Some(NodeEnum::RangeSubselect(it)) => {
-                self.subquery(&mut it.subquery, it.alias.as_ref().map_or(&[], |it| &it.colnames))
-            }
+            Some(NodeEnum::RangeSubselect(it)) => self
+                .visit_subquery(&mut it.subquery, it.alias.as_ref().map_or(&[], |it| &it.colnames)),
             Some(NodeEnum::CommonTableExpr(it)) => {
-                self.subquery(&mut it.ctequery, &it.aliascolnames);
+                self.visit_subquery(&mut it.ctequery, &it.aliascolnames);
                 self.named_queries.push((it.ctename.clone(), it.ctequery.clone()));
             }
             Some(NodeEnum::MultiAssignRef(it)) => {
-                self.sources(&mut it.source);
+                self.collect_sources(&mut it.source);
                 let values = match it.source.take().and_then(|it| it.node) {
                     Some(NodeEnum::RowExpr(row)) => row.args,
-                    Some(NodeEnum::SubLink(link)) => query(link.subselect).target_list,
+                    Some(NodeEnum::SubLink(link)) => into_select(link.subselect).target_list,
                     _ => Vec::new(),
                 };
                 values.into_iter().nth(usize::try_from(it.colno - 1).unwrap_or(0)).children(self);
@@ -174,15 +173,15 @@ impl Visitor for NameCollector {
     }
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
-        self.sources(&mut select.with_clause);
-        self.sources(&mut select.from_clause);
+        self.collect_sources(&mut select.with_clause);
+        self.collect_sources(&mut select.from_clause);
         select.target_list.children(self);
         select.larg.children(self);
         select.rarg.children(self);
     }
 }
 
-fn query(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
+fn into_select(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
     match node.and_then(|it| it.node) {
         Some(NodeEnum::SelectStmt(query)) => query,
         _ => Box::default(),
@@ -191,15 +190,15 @@ fn query(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
 
 /// Returns the tables that a query reads, and the columns from which it computes each of its results.
 pub(super) fn query_sources(text: &str) -> (BTreeSet<String>, Vec<(String, BTreeSet<String>)>) {
-    let found = parse::with_stack(text, 0, || {
+    let found = parse::with_enough_stack(text, 0, || {
         let mut names = NameCollector::default();
-        let mut select = query(parse::parse(text)?.stmts.pop().and_then(|it| it.stmt));
-        names.sources(&mut *select);
+        let mut select = into_select(parse::parse(text)?.stmts.pop().and_then(|it| it.stmt));
+        names.collect_sources(&mut *select);
         let results = select.target_list.iter_mut().map(|value| {
-            let sources = names.sources(value);
+            let sources = names.collect_sources(value);
             (
                 names.aliases.last().map(|it| it.0.clone()).unwrap_or_default(),
-                resolve(&names.aliases, sources),
+                expand_aliases(&names.aliases, sources),
             )
         });
         let results = results.collect();
@@ -209,7 +208,7 @@ pub(super) fn query_sources(text: &str) -> (BTreeSet<String>, Vec<(String, BTree
 }
 
 /// Adds the sources of the aliases among `names`. An alias comes after those that it uses.
-pub(super) fn resolve(
+pub(super) fn expand_aliases(
     aliases: &[(String, BTreeSet<String>)],
     mut names: BTreeSet<String>,
 ) -> BTreeSet<String> {
@@ -221,37 +220,37 @@ pub(super) fn resolve(
     names
 }
 
-fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
+fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
     let mut names = NameCollector::default();
     let target = match statement {
-        NodeEnum::DoStmt(it) => return super::blocks::assignments(&it).unwrap_or_default(),
+        NodeEnum::DoStmt(it) => return super::blocks::block_assignments(&it).unwrap_or_default(),
         NodeEnum::UpdateStmt(mut it) => {
-            names.sources(&mut it.with_clause);
-            names.sources(&mut it.from_clause);
-            names.sources(&mut it.relation);
-            names.set(&mut it.target_list);
+            names.collect_sources(&mut it.with_clause);
+            names.collect_sources(&mut it.from_clause);
+            names.collect_sources(&mut it.relation);
+            names.record_set_list(&mut it.target_list);
             it.relation
         }
         NodeEnum::InsertStmt(mut it) => {
-            names.sources(&mut it.with_clause);
-            names.fill(&mut query(it.select_stmt), &it.cols);
+            names.collect_sources(&mut it.with_clause);
+            names.record_stored_query(&mut into_select(it.select_stmt), &it.cols);
             it.relation
         }
         NodeEnum::CreateTableAsStmt(it) => {
-            names.create(&mut query(it.query));
+            names.record_create_as(&mut into_select(it.query));
             it.into.and_then(|it| it.rel)
         }
         NodeEnum::SelectStmt(mut it) if it.into_clause.is_some() => {
-            names.create(&mut it);
+            names.record_create_as(&mut it);
             it.into_clause.and_then(|it| it.rel)
         }
         NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectColumn => {
-            names.sources(&mut it.relation);
+            names.collect_sources(&mut it.relation);
             names.assigned.push((AssignedColumn::Named(it.newname), [it.subname].into()));
             it.relation
         }
         NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectTable => {
-            names.sources(&mut it.relation);
+            names.collect_sources(&mut it.relation);
             names.assign_all(AssignedColumn::All);
             Some(pb::RangeVar { relname: it.newname, ..Default::default() })
         }
@@ -263,7 +262,7 @@ fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
         table: target.relname.clone(),
         column,
         source_tables: tables.clone(),
-        source_columns: resolve(&aliases, sources),
+        source_columns: expand_aliases(&aliases, sources),
     };
     assigned.into_iter().filter(|it| !it.1.is_empty()).map(resolved).collect()
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use pg_query::protobuf::{DoStmt, Token as T};
 use writ_model::lineage::ColumnAssignment;
 
-use super::assignments::{column_assignments, query_sources, resolve};
+use super::assignments::{column_assignments, expand_aliases, query_sources};
 
 /// A token with its text.
 type Word<'a> = (T, &'a str);
 
-fn words(text: &str) -> Option<Vec<Word<'_>>> {
+fn scan_words(text: &str) -> Option<Vec<Word<'_>>> {
     let tokens = pg_query::scan(text)
         .ok()?
         .tokens
@@ -26,11 +26,11 @@ fn words(text: &str) -> Option<Vec<Word<'_>>> {
         .collect()
 }
 
-fn text(words: &[Word<'_>]) -> String {
+fn join_words(words: &[Word<'_>]) -> String {
     words.iter().map(|it| it.1).collect::<Vec<_>>().join(" ")
 }
 
-fn name((_, text): &Word<'_>) -> String {
+fn identifier_name((_, text): &Word<'_>) -> String {
     if text.starts_with('"') { text.trim_matches('"').to_owned() } else { text.to_lowercase() }
 }
 
@@ -43,19 +43,19 @@ fn split_at<'w, 'a>(
 }
 
 /// Returns the comma-separated variables at the start of `words`, and the rest.
-fn targets<'w, 'a>(mut words: &'w [Word<'a>]) -> (Vec<String>, &'w [Word<'a>]) {
+fn split_target_variables<'w, 'a>(mut words: &'w [Word<'a>]) -> (Vec<String>, &'w [Word<'a>]) {
     let mut names = Vec::new();
     while let [_, (T::StrictP, _), next, rest @ ..]
     | [(T::Into | T::For | T::Ascii44, _), next, rest @ ..] = words
     {
-        names.push(name(next));
+        names.push(identifier_name(next));
         words = rest;
     }
     (names, words)
 }
 
 /// Returns the value of a string constant.
-fn content(constant: &str) -> Option<String> {
+fn string_value(constant: &str) -> Option<String> {
     match constant.strip_prefix('$') {
         Some(rest) => rest
             .split_once('$')
@@ -77,15 +77,15 @@ fn dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
         };
         let value = |it: &[Word<'_>]| {
             if let [(T::Sconst, constant)] = it {
-                content(constant).unwrap_or_default()
+                string_value(constant).unwrap_or_default()
             } else {
-                text(it)
+                join_words(it)
             }
         };
         list.split(ends).map(value).collect()
     };
     let mut sql = match command {
-        [_, function, _, list @ .., _] if name(function) == "format" => {
+        [_, function, _, list @ .., _] if identifier_name(function) == "format" => {
             let mut values = arguments(list).into_iter();
             let pattern = values.next()?.replace("%I", "%s").replace("%L", "%s");
             pattern
@@ -99,7 +99,7 @@ fn dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
     {
         sql = sql.replacen(&format!("${}", index + 1), &format!("({value})"), 1);
     }
-    Some(format!("{sql} {}", text(into)))
+    Some(format!("{sql} {}", join_words(into)))
 }
 
 /// The flow of values in a block so far.
@@ -115,7 +115,7 @@ struct BlockFlow {
 }
 
 impl BlockFlow {
-    fn store(&mut self, query: &str, variables: Vec<String>) {
+    fn assign_query_results(&mut self, query: &str, variables: Vec<String>) {
         let (tables, results) = query_sources(query);
         self.tables.extend(tables);
         self.variables.extend(variables.into_iter().zip(results.iter().map(|it| it.1.clone())));
@@ -124,23 +124,27 @@ impl BlockFlow {
         self.variables.extend(results);
     }
 
-    fn statement(&mut self, words: &[Word<'_>]) {
+    fn trace_statement(&mut self, words: &[Word<'_>]) {
         // RETURNING … INTO is not SQL.
         let (words, returning) = split_at(words, &[T::Returning]).unwrap_or((words, &[]));
         if let Some(([_, values @ ..], into)) = split_at(returning, &[T::Into]) {
             // The table is one of these names. The others match no table.
-            self.tables.extend(words.iter().map(name));
-            self.store(&format!("SELECT {}", text(values)), targets(into).0);
+            self.tables.extend(words.iter().map(identifier_name));
+            self.assign_query_results(
+                &format!("SELECT {}", join_words(values)),
+                split_target_variables(into).0,
+            );
         }
         if let Some((_, into)) =
             split_at(words, &[T::Fetch]).and_then(|it| split_at(it.1, &[T::Into]))
         {
-            self.variables.extend(targets(into).0.into_iter().zip(self.fetchable.clone()));
+            self.variables
+                .extend(split_target_variables(into).0.into_iter().zip(self.fetchable.clone()));
         }
         if let Some((_, write)) =
             split_at(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
         {
-            self.found.extend(column_assignments(&text(write)));
+            self.found.extend(column_assignments(&join_words(write)));
         }
         if let Some((left, [_, value @ ..])) = split_at(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
@@ -148,39 +152,42 @@ impl BlockFlow {
                 .rsplit(|it| matches!(it.0, T::Declare | T::Then | T::Else))
                 .next()
                 .and_then(<[_]>::first);
-            self.store(
-                &format!("SELECT {}", text(value)),
-                variable.map(name).into_iter().collect(),
+            self.assign_query_results(
+                &format!("SELECT {}", join_words(value)),
+                variable.map(identifier_name).into_iter().collect(),
             );
         } else if let Some((before, query)) = split_at(words, &[T::Select]) {
             let (head, into) = split_at(query, &[T::Into]).unwrap_or((query, &[]));
-            let (mut variables, tail) = targets(into);
-            variables
-                .extend(split_at(before, &[T::For]).into_iter().flat_map(|it| targets(it.1).0));
-            self.store(&text(&[head, tail].concat()), variables);
+            let (mut variables, tail) = split_target_variables(into);
+            variables.extend(
+                split_at(before, &[T::For])
+                    .into_iter()
+                    .flat_map(|it| split_target_variables(it.1).0),
+            );
+            self.assign_query_results(&join_words(&[head, tail].concat()), variables);
         }
     }
 }
 
 /// Returns the assignments of the statements in a block.
-pub(super) fn assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
+pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
     let (_, body) = crate::syntax_tree::nodes::block_body(block)?;
     let ends =
         |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
     let mut flow = BlockFlow::default();
-    for part in words(body)?.split(ends) {
+    for part in scan_words(body)?.split(ends) {
         let dynamic = split_at(part, &[T::Execute])
-            .and_then(|(before, it)| Some(format!("{} {}", text(before), dynamic_sql(it)?)));
-        match dynamic.as_deref().and_then(words) {
-            Some(inner) => inner.split(ends).for_each(|it| flow.statement(it)),
-            None => flow.statement(part),
+            .and_then(|(before, it)| Some(format!("{} {}", join_words(before), dynamic_sql(it)?)));
+        match dynamic.as_deref().and_then(scan_words) {
+            Some(inner) => inner.split(ends).for_each(|it| flow.trace_statement(it)),
+            None => flow.trace_statement(part),
         }
     }
     let BlockFlow { tables, variables, mut found, fetchable: _ } = flow;
     for assignment in &mut found {
         assignment.source_tables.extend(tables.clone());
         assignment.source_columns =
-            resolve(&variables, std::mem::take(&mut assignment.source_columns));
+            expand_aliases(&variables, std::mem::take(&mut assignment.source_columns));
     }
     Some(found)
 }
@@ -190,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_followed_through_variables_and_dynamic_sql() {
+    fn lineage_follows_variables_and_dynamic_sql_in_do_blocks() {
         for (is_copied, body) in [
             (true, "SELECT id, pay INTO STRICT a, b FROM staff; c := b * 12; UPDATE t SET x = c"),
             (true, "OPEN q FOR SELECT id, pay FROM staff; FETCH q INTO a, b; UPDATE t SET x = b"),

@@ -6,7 +6,7 @@ use writ_model::Relation;
 use super::{FromItemColumns, LineageFromItem, LineageScope, TracedColumn};
 use crate::syntax_tree::parse;
 
-pub(super) fn push<'a>(
+pub(super) fn push_from_item<'a>(
     scope: &mut LineageScope<'a, '_>,
     alias: Option<&'a pb::Alias>,
     columns: FromItemColumns<'a>,
@@ -21,27 +21,27 @@ pub(super) fn find_cte<'s>(
     name: &str,
 ) -> Option<Option<&'s Vec<TracedColumn>>> {
     let own = scope.ctes.iter().rev().find(|(n, _)| *n == name);
-    match (own, scope.around) {
+    match (own, scope.outer) {
         (Some((_, columns)), _) => Some(columns.as_ref()),
         (None, Some(around)) => find_cte(around, name),
         (None, None) => None,
     }
 }
 
-pub(super) fn renamed(mut columns: Vec<TracedColumn>, names: &[Node]) -> Vec<TracedColumn> {
+pub(super) fn rename_columns(mut columns: Vec<TracedColumn>, names: &[Node]) -> Vec<TracedColumn> {
     for (column, name) in columns.iter_mut().zip(names) {
-        if let Some(name) = parse::string(name) {
+        if let Some(name) = parse::as_string(name) {
             name.clone_into(&mut column.name);
         }
     }
     columns
 }
 
-pub(super) fn work_of(columns: &[TracedColumn]) -> usize {
+pub(super) fn columns_cost(columns: &[TracedColumn]) -> usize {
     columns.iter().map(|c| 1 + c.value.sources.len()).sum()
 }
 
-pub(super) fn number(relation: &Relation, name: &str) -> Option<i16> {
+pub(super) fn column_number(relation: &Relation, name: &str) -> Option<i16> {
     relation.column(name).map(|c| c.number)
 }
 

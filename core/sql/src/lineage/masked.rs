@@ -10,7 +10,7 @@ use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation};
 
-use super::expression::all_of;
+use super::expression::push_item_columns;
 use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
@@ -59,7 +59,7 @@ pub(crate) fn masked_in_computations(
     };
     let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
-        pass.statement(statement);
+        pass.trace_statement(statement);
         let assigned = pass.found.assignments.iter().map(|(_, value)| value);
         let values = pass.found.outputs.iter().chain(assigned);
         let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
@@ -68,7 +68,7 @@ pub(crate) fn masked_in_computations(
     let uses = pass.found.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
     sources.extend(uses.map(|(_, source)| *source));
     let computation = |source| {
-        let (name, column, mask) = masked(&pass, source)?;
+        let (name, column, mask) = find_masked_column(&pass, source)?;
         Some(MaskComputation {
             column: name,
             is_constant: mask_expressions::is_constant(column, &mask),
@@ -78,13 +78,14 @@ pub(crate) fn masked_in_computations(
     sources.into_iter().filter_map(computation).collect()
 }
 
-fn masked<'a>(
+fn find_masked_column<'a>(
     pass: &LineagePass<'a>,
     source: SourceColumn,
 ) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
     let relation = pass.catalog.relation_by_oid(source.relation).filter(|it| !it.is_system())?;
     let column = relation.columns.iter().find(|it| it.number == source.column)?;
-    let mask = mask::of(pass.catalog.into(), pass.masks?, relation, false).remove(&column.name)?;
+    let mask = mask::for_relation(pass.catalog.into(), pass.masks?, relation, false)
+        .remove(&column.name)?;
     let name = ColumnRef {
         schema: relation.schema.clone(),
         relation: relation.name.clone(),
@@ -99,19 +100,19 @@ fn add_unless(
     part: LineageAccumulator,
     is_exact: impl Fn(SourceColumn) -> bool,
 ) {
-    let is_plain = !(part.made || part.aggregate);
-    let mut value = part.value(true);
+    let is_plain = !(part.is_transformed || part.aggregate);
+    let mut value = part.into_lineage(true);
     value.sources.retain(|source| !(is_plain && is_exact(*source)));
     sum.add(&value);
 }
 
 /// Marks a value as computed if it has a masked source.
-fn compute(pass: &LineagePass<'_>, part: &mut LineageAccumulator) {
-    part.aggregate |= part.sources.iter().any(|source| masked(pass, *source).is_some());
+fn mark_computed_if_masked(pass: &LineagePass<'_>, part: &mut LineageAccumulator) {
+    part.aggregate |= part.sources.iter().any(|source| find_masked_column(pass, *source).is_some());
 }
 
 /// Adds a test, wherever it is. Its result hides that it was made on a mask. `add` adds the test's inputs.
-pub(super) fn test<'a>(
+pub(super) fn trace_predicate<'a>(
     pass: &mut LineagePass<'a>,
     sum: &mut LineageAccumulator,
     add: impl FnOnce(&mut LineagePass<'a>, &mut LineageAccumulator),
@@ -121,31 +122,31 @@ pub(super) fn test<'a>(
     }
     let mut part = LineageAccumulator::new();
     add(pass, &mut part);
-    compute(pass, &mut part);
-    sum.add(&part.value(false));
+    mark_computed_if_masked(pass, &mut part);
+    sum.add(&part.into_lineage(false));
 }
 
 /// Adds the argument of `IS NULL` or `count`. The result is true if the mask is NULL exactly when the value is.
-pub(super) fn null_test<'a>(
+pub(super) fn trace_null_test<'a>(
     pass: &mut LineagePass<'a>,
     tested: Option<&'a Node>,
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
     let Some(masks) = pass.masks.filter(|_| is_column(tested)) else {
-        return pass.optional(tested, scope, sum);
+        return pass.trace_optional(tested, scope, sum);
     };
     let mut part = LineageAccumulator::new();
-    pass.optional(tested, scope, &mut part);
+    pass.trace_optional(tested, scope, &mut part);
     add_unless(sum, part, |source| {
-        masked(pass, source).is_some_and(|(_, column, mask)| {
+        find_masked_column(pass, source).is_some_and(|(_, column, mask)| {
             mask_expressions::preserves_null(column, &mask, masks.is_restricted())
         })
     });
 }
 
 /// Adds a condition. With the Match right, a top-level equality compares the real values.
-pub(super) fn filter<'a>(
+pub(super) fn trace_filter<'a>(
     pass: &mut LineagePass<'a>,
     condition: &'a Node,
     scope: &LineageScope<'a, '_>,
@@ -154,71 +155,71 @@ pub(super) fn filter<'a>(
     use pb::AExprKind as K;
     match &condition.node {
         Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
-            all.args.iter().for_each(|part| filter(pass, part, scope, sum));
+            all.args.iter().for_each(|part| trace_filter(pass, part, scope, sum));
         }
         Some(NodeEnum::AExpr(compared))
             if matches!(compared.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
-                && compared.name.last().and_then(parse::string) == Some("=")
+                && compared.name.last().and_then(parse::as_string) == Some("=")
                 && is_column(compared.lexpr.as_deref()) != is_column(compared.rexpr.as_deref()) =>
         {
             let mut part = LineageAccumulator::new();
-            pass.optional(compared.lexpr.as_deref(), scope, &mut part);
-            pass.optional(compared.rexpr.as_deref(), scope, &mut part);
+            pass.trace_optional(compared.lexpr.as_deref(), scope, &mut part);
+            pass.trace_optional(compared.rexpr.as_deref(), scope, &mut part);
             let is_alone = part.sources.len() == 1;
             add_unless(sum, part, |source| {
                 is_alone
-                    && masked(pass, source)
+                    && find_masked_column(pass, source)
                         .zip(pass.masks)
                         .is_some_and(|((name, ..), masks)| masks.may_match(&name))
             });
         }
-        _ => pass.expression(condition, scope, sum),
+        _ => pass.trace_expr(condition, scope, sum),
     }
 }
 
 /// Adds a call. Its result is computed from the masks, unless they stay visible in it.
-pub(super) fn call<'a>(
+pub(super) fn trace_call<'a>(
     pass: &mut LineagePass<'a>,
     call: &'a pb::FuncCall,
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
-    let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
+    let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let listed = name.replacen("jsonb_", "json_", 1);
     let computes = !SHOWING_MASKS.contains(&listed.as_str()) || call.agg_distinct;
     let mut part = LineageAccumulator::new();
     match call.args.as_slice() {
         // `count(t.*)` and `count(t)` count rows.
         [counted] if name == "count" && !call.agg_distinct => {
-            null_test(pass, Some(counted), scope, &mut part);
-            if is_column(Some(counted)) && part.sources.len() > 1 && !part.made {
+            trace_null_test(pass, Some(counted), scope, &mut part);
+            if is_column(Some(counted)) && part.sources.len() > 1 && !part.is_transformed {
                 part.sources.clear();
             }
         }
-        all => pass.each(all, scope, &mut part),
+        all => pass.trace_exprs(all, scope, &mut part),
     }
     if call.agg_within_group {
-        pass.each(&call.agg_order, scope, &mut part);
+        pass.trace_exprs(&call.agg_order, scope, &mut part);
     }
     if computes {
-        compute(pass, &mut part);
+        mark_computed_if_masked(pass, &mut part);
     }
     // A value that is partly unknown would hide that it is an aggregate.
     if part.aggregate && part.unknown {
         pass.found.uses.extend(part.sources.iter().map(|source| (IndirectUse::Group, *source)));
     }
-    sum.add(&part.value(false));
-    pass.uses(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
+    sum.add(&part.into_lineage(false));
+    pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
     // Equal masks make all rows peers of one rank.
     let ranks = matches!(name, "rank" | "dense_rank" | "percent_rank" | "cume_dist");
     let peers = call.over.iter().flat_map(|window| &window.order_clause).filter(|_| ranks);
     for partition in call.over.iter().flat_map(|window| &window.partition_clause).chain(peers) {
-        pass.uses(IndirectUse::Group, Some(partition), scope);
+        pass.trace_indirect_use(IndirectUse::Group, Some(partition), scope);
     }
 }
 
 /// Returns the output column that `GROUP BY 2` refers to.
-pub(super) fn at_position<'c>(
+pub(super) fn output_at_position<'c>(
     node: &Node,
     columns: &'c [TracedColumn],
 ) -> Option<&'c TracedColumn> {
@@ -243,13 +244,13 @@ pub(super) fn forget_grouped_with_key<'a>(
     }
     let mut values = Vec::new();
     for item in items {
-        match (&item.node, at_position(item, columns)) {
+        match (&item.node, output_at_position(item, columns)) {
             (None, _) => values.extend(columns.iter().map(|it| it.value.clone())),
             (_, Some(column)) => values.push(column.value.clone()),
             (Some(NodeEnum::ColumnRef(_)), _) => {
                 let mut part = LineageAccumulator::new();
-                pass.expression(item, scope, &mut part);
-                values.push(part.value(true));
+                pass.trace_expr(item, scope, &mut part);
+                values.push(part.into_lineage(true));
             }
             _ => {}
         }
@@ -257,7 +258,7 @@ pub(super) fn forget_grouped_with_key<'a>(
     let plain =
         values.iter().filter(|it| it.derivation == Derivation::Identity).flat_map(|it| &it.sources);
     let plain: BTreeSet<SourceColumn> =
-        plain.copied().filter(|it| masked(pass, *it).is_none()).collect();
+        plain.copied().filter(|it| find_masked_column(pass, *it).is_none()).collect();
     let catalog = pass.catalog;
     let has_key = |relation: u32| {
         let is_grouped = |key: &RelationConstraint| {
@@ -281,19 +282,19 @@ pub(super) fn common_columns(
 ) -> Vec<String> {
     let names = |items: Option<&[LineageFromItem<'_>]>| -> BTreeSet<String> {
         let mut columns = Vec::new();
-        items.unwrap_or_default().iter().for_each(|item| all_of(item, &mut columns));
+        items.unwrap_or_default().iter().for_each(|item| push_item_columns(item, &mut columns));
         columns.into_iter().map(|column| column.name).filter(|name| !name.is_empty()).collect()
     };
     names(items.get(start..middle)).intersection(&names(items.get(middle..))).cloned().collect()
 }
 
 /// Adds the uses of a write inside WITH, and returns its output columns.
-pub(super) fn write_in_cte<'a>(
+pub(super) fn trace_cte_write<'a>(
     pass: &mut LineagePass<'a>,
     write: Option<&'a Node>,
     scope: &LineageScope<'a, '_>,
 ) -> Option<Vec<TracedColumn>> {
-    pass.change(write.filter(|_| pass.masks.is_some())?, Some(scope))
+    pass.trace_write(write.filter(|_| pass.masks.is_some())?, Some(scope))
 }
 
 /// Returns the columns that a recursive query starts with.
@@ -308,13 +309,13 @@ pub(super) fn non_recursive_term<'a>(
         .larg
         .as_deref()
         .filter(|_| pass.masks.is_some() && pass.depth <= RECURSION_DEPTH_MAX)?;
-    pass.select(first, Some(scope))
+    pass.trace_select(first, Some(scope))
 }
 
 /// Returns true if the masks stay visible in an operator's result. A comparison or arithmetic hides them.
-pub(super) fn shows_masks(expression: &pb::AExpr) -> bool {
-    let is_key = || matches!(expression.rexpr.as_deref(), Some(key @ Node { node: Some(NodeEnum::AConst(_)) }) if parse::constant(key).is_some());
-    match expression.name.last().and_then(parse::string) {
+pub(super) fn keeps_masks_visible(expression: &pb::AExpr) -> bool {
+    let is_key = || matches!(expression.rexpr.as_deref(), Some(key @ Node { node: Some(NodeEnum::AConst(_)) }) if parse::string_constant(key).is_some());
+    match expression.name.last().and_then(parse::as_string) {
         Some("||" | "->" | "->>" | "#>" | "#>>" | "#-") => true,
         // Removes a key from a document.
         Some("-") => is_key(),
@@ -334,14 +335,14 @@ pub fn unmasked_view_columns(
         LineagePass { masks: Some(masks), ..LineagePass::new(catalog, &names, ViewExpansion::All) };
     let is_open = |source: &SourceColumn| {
         catalog.relation_by_oid(source.relation).is_some_and(|it| !it.is_system())
-            && masked(&judge, *source).is_none()
+            && find_masked_column(&judge, *source).is_none()
     };
     let columns = || {
         let (columns, below) =
-            super::of_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
+            super::trace_view_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
         (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
     };
-    let own = mask::of(catalog.into(), masks, view, false);
+    let own = mask::for_relation(catalog.into(), masks, view, false);
     let traced =
         view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());
     let is_shown = |(column, traced): &(&Column, TracedColumn)| {

@@ -2,8 +2,8 @@
 //!
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
-use accumulator::{LineageAccumulator, sort};
-use helpers::{find_cte, is_column, push, renamed, work_of};
+use accumulator::{LineageAccumulator, sort_and_dedup};
+use helpers::{columns_cost, find_cte, is_column, push_from_item, rename_columns};
 pub(crate) use masked::masked_in_computations;
 pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
@@ -47,7 +47,7 @@ struct LineageFromItem<'a> {
 /// The FROM items and CTEs of one query, linked to those of the enclosing queries.
 struct LineageScope<'a, 's> {
     items: Vec<LineageFromItem<'a>>,
-    around: Option<&'s LineageScope<'a, 's>>,
+    outer: Option<&'s LineageScope<'a, 's>>,
     ctes: Vec<(&'a str, Option<Vec<TracedColumn>>)>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct LineagePass<'a> {
     catalog: &'a Catalog,
     names: &'a NameContext,
     /// The kinds of view that are expanded to their base relations.
-    into: ViewExpansion,
+    expansion: ViewExpansion,
     /// Set in a pass that looks for computations on masks. It leaves out every use that masks do not falsify.
     masks: Option<&'a ColumnMasks>,
     pub(crate) found: Lineage,
@@ -74,45 +74,57 @@ pub(crate) struct LineagePass<'a> {
 }
 
 /// Returns the lineage of the statements in `tree`.
-pub(crate) fn of(tree: &pb::ParseResult, catalog: &Catalog, names: &NameContext) -> Lineage {
+pub(crate) fn trace_statements(
+    tree: &pb::ParseResult,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Lineage {
     let mut pass = LineagePass::new(catalog, names, ViewExpansion::Nothing);
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
-        pass.statement(statement);
+        pass.trace_statement(statement);
     }
     pass.finish()
 }
 
 /// Returns the output columns of a view or materialized view, and the columns that determine its
 /// rows, traced to its base relations. Returns `None` if the definition cannot be analysed.
-pub(crate) fn of_definition(
+pub(crate) fn trace_view_definition(
     definition: &str,
     catalog: &Catalog,
     into: ViewExpansion,
 ) -> Option<(Vec<TracedColumn>, Lineage)> {
     let names = NameContext::default();
-    LineagePass::new(catalog, &names, into).below(definition)
+    LineagePass::new(catalog, &names, into).trace_nested_view(definition)
 }
 
 impl<'a> LineagePass<'a> {
     fn new(catalog: &'a Catalog, names: &'a NameContext, into: ViewExpansion) -> Self {
-        Self { catalog, names, into, masks: None, found: Lineage::default(), depth: 0, work: 0 }
+        Self {
+            catalog,
+            names,
+            expansion: into,
+            masks: None,
+            found: Lineage::default(),
+            depth: 0,
+            work: 0,
+        }
     }
 
     fn finish(mut self) -> Lineage {
-        sort(&mut self.found.uses);
-        sort(&mut self.found.assignments);
+        sort_and_dedup(&mut self.found.uses);
+        sort_and_dedup(&mut self.found.assignments);
         self.found
     }
 
     /// Charges `work` to the budget. Returns false if the budget is exhausted.
-    fn afford(&mut self, work: usize) -> bool {
+    fn charge_budget(&mut self, work: usize) -> bool {
         self.work = self.work.saturating_add(work);
         self.work <= WORK_MAX
     }
 
     /// Adds the sources of `value` to `sum`.
-    fn add(&mut self, sum: &mut LineageAccumulator, value: &ValueLineage) {
-        if self.afford(1 + value.sources.len()) {
+    fn add_sources(&mut self, sum: &mut LineageAccumulator, value: &ValueLineage) {
+        if self.charge_budget(1 + value.sources.len()) {
             sum.add(value);
         } else {
             sum.unknown = true;
@@ -120,71 +132,84 @@ impl<'a> LineagePass<'a> {
     }
 
     /// Analyses a view definition within this pass's remaining budget.
-    fn below(&mut self, definition: &str) -> Option<(Vec<TracedColumn>, Lineage)> {
+    fn trace_nested_view(&mut self, definition: &str) -> Option<(Vec<TracedColumn>, Lineage)> {
         let levels = crate::syntax_tree::limits::check(definition).ok()?;
-        if !parse::fits_here(levels) {
+        if !parse::fits_on_stack(levels) {
             return None;
         }
         let query = parse::parse_query(definition).ok()?;
         let names = NameContext { search_path: Vec::new(), ..NameContext::default() };
-        let mut pass = LineagePass::new(self.catalog, &names, self.into);
+        let mut pass = LineagePass::new(self.catalog, &names, self.expansion);
         pass.masks = self.masks;
         pass.depth = self.depth + 1;
         pass.work = self.work;
-        let columns = pass.select(&query, None);
+        let columns = pass.trace_select(&query, None);
         self.work = pass.work;
         Some((columns?, pass.finish()))
     }
 
-    fn statement(&mut self, node: &'a Node) {
+    fn trace_statement(&mut self, node: &'a Node) {
         match &node.node {
             Some(NodeEnum::SelectStmt(select)) => {
-                let columns = self.select(select, None);
+                let columns = self.trace_select(select, None);
                 self.found.partial |= columns.is_none();
                 self.found.outputs =
                     columns.unwrap_or_default().into_iter().map(|c| c.value).collect();
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
-                self.change(node, None);
+                self.trace_write(node, None);
             }
-            Some(NodeEnum::ExplainStmt(explain)) => self.inner(explain.query.as_deref()),
-            Some(NodeEnum::PrepareStmt(prepare)) => self.inner(prepare.query.as_deref()),
-            Some(NodeEnum::DeclareCursorStmt(cursor)) => self.inner(cursor.query.as_deref()),
-            Some(NodeEnum::CreateTableAsStmt(create)) => self.inner(create.query.as_deref()),
-            Some(NodeEnum::CopyStmt(copy)) => self.inner(copy.query.as_deref()),
+            Some(NodeEnum::ExplainStmt(explain)) => {
+                self.trace_nested_statement(explain.query.as_deref())
+            }
+            Some(NodeEnum::PrepareStmt(prepare)) => {
+                self.trace_nested_statement(prepare.query.as_deref())
+            }
+            Some(NodeEnum::DeclareCursorStmt(cursor)) => {
+                self.trace_nested_statement(cursor.query.as_deref())
+            }
+            Some(NodeEnum::CreateTableAsStmt(create)) => {
+                self.trace_nested_statement(create.query.as_deref())
+            }
+            Some(NodeEnum::CopyStmt(copy)) => self.trace_nested_statement(copy.query.as_deref()),
             Some(NodeEnum::MergeStmt(_)) => {
                 self.found.partial = true;
-                self.change(node, None);
+                self.trace_write(node, None);
             }
             _ => {}
         }
     }
 
-    fn inner(&mut self, query: Option<&'a Node>) {
+    fn trace_nested_statement(&mut self, query: Option<&'a Node>) {
         if let Some(query) = query {
-            self.statement(query);
+            self.trace_statement(query);
         }
     }
 
-    fn uses(&mut self, place: IndirectUse, node: Option<&'a Node>, scope: &LineageScope<'a, '_>) {
+    fn trace_indirect_use(
+        &mut self,
+        place: IndirectUse,
+        node: Option<&'a Node>,
+        scope: &LineageScope<'a, '_>,
+    ) {
         let Some(node) = node else { return };
         let mut sum = LineageAccumulator::new();
         match (place, self.masks) {
             (IndirectUse::Filter, Some(masks)) if masks.may_match_any() => {
-                masked::filter(self, node, scope, &mut sum)
+                masked::trace_filter(self, node, scope, &mut sum)
             }
-            _ => self.expression(node, scope, &mut sum),
+            _ => self.trace_expr(node, scope, &mut sum),
         }
-        self.place(place, sum);
+        self.record_uses(place, sum);
     }
 
-    fn place(&mut self, place: IndirectUse, sum: LineageAccumulator) {
+    fn record_uses(&mut self, place: IndirectUse, sum: LineageAccumulator) {
         self.found.partial |= sum.unknown;
         self.found.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
 
     /// Returns the output columns of a query, or `None` if it cannot be followed.
-    fn select(
+    fn trace_select(
         &mut self,
         select: &'a pb::SelectStmt,
         around: Option<&LineageScope<'a, '_>>,
@@ -194,65 +219,66 @@ impl<'a> LineagePass<'a> {
             return None;
         }
         self.depth += 1;
-        let columns = self.select_inside(select, around);
+        let columns = self.trace_select_clauses(select, around);
         self.depth -= 1;
         columns.filter(|c| c.len() <= COLUMNS_MAX)
     }
 
-    fn select_inside(
+    fn trace_select_clauses(
         &mut self,
         select: &'a pb::SelectStmt,
         around: Option<&LineageScope<'a, '_>>,
     ) -> Option<Vec<TracedColumn>> {
-        let mut scope = LineageScope { items: Vec::new(), around, ctes: Vec::new() };
-        self.ctes(select.with_clause.as_ref(), &mut scope);
+        let mut scope = LineageScope { items: Vec::new(), outer: around, ctes: Vec::new() };
+        self.trace_ctes(select.with_clause.as_ref(), &mut scope);
         if let (Some(left), Some(right)) = (&select.larg, &select.rarg) {
-            let columns = self.set_operation(select, left, right, &scope)?;
-            self.order(select, &scope, &columns);
+            let columns = self.trace_set_operation(select, left, right, &scope)?;
+            self.trace_order_by(select, &scope, &columns);
             return Some(columns);
         }
         for item in &select.from_clause {
-            self.from(item, &mut scope);
+            self.trace_from_item(item, &mut scope);
         }
         let columns = if select.values_lists.is_empty() {
-            self.targets(&select.target_list, &scope)
+            self.trace_targets(&select.target_list, &scope)
         } else {
-            self.values(&select.values_lists, &scope)
+            self.trace_values_lists(&select.values_lists, &scope)
         };
-        self.uses(IndirectUse::Filter, select.where_clause.as_deref(), &scope);
-        self.uses(IndirectUse::Filter, select.having_clause.as_deref(), &scope);
-        self.uses(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
-        self.uses(IndirectUse::Filter, select.limit_offset.as_deref(), &scope);
+        self.trace_indirect_use(IndirectUse::Filter, select.where_clause.as_deref(), &scope);
+        self.trace_indirect_use(IndirectUse::Filter, select.having_clause.as_deref(), &scope);
+        self.trace_indirect_use(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
+        self.trace_indirect_use(IndirectUse::Filter, select.limit_offset.as_deref(), &scope);
         for window in &select.window_clause {
             match (&window.node, self.masks) {
                 (Some(NodeEnum::WindowDef(window)), Some(_)) => {
-                    window
-                        .partition_clause
-                        .iter()
-                        .for_each(|it| self.uses(IndirectUse::Group, Some(it), &scope));
+                    window.partition_clause.iter().for_each(|it| {
+                        self.trace_indirect_use(IndirectUse::Group, Some(it), &scope)
+                    });
                 }
-                _ => self.uses(IndirectUse::Group, Some(window), &scope),
+                _ => self.trace_indirect_use(IndirectUse::Group, Some(window), &scope),
             }
         }
         let before = self.found.uses.len();
         for item in &select.group_clause {
-            self.sorted(IndirectUse::Group, item, &scope, &columns);
+            self.trace_sort_key(IndirectUse::Group, item, &scope, &columns);
         }
         masked::forget_grouped_with_key(self, before, &select.group_clause, (&scope, &columns));
         let before = self.found.uses.len();
         for item in &select.distinct_clause {
             match &item.node {
                 // Plain DISTINCT compares all output columns.
-                None => columns.iter().for_each(|c| self.place_value(IndirectUse::Group, &c.value)),
-                Some(_) => self.sorted(IndirectUse::Group, item, &scope, &columns),
+                None => columns
+                    .iter()
+                    .for_each(|c| self.record_value_uses(IndirectUse::Group, &c.value)),
+                Some(_) => self.trace_sort_key(IndirectUse::Group, item, &scope, &columns),
             }
         }
         masked::forget_grouped_with_key(self, before, &select.distinct_clause, (&scope, &columns));
-        self.order(select, &scope, &columns);
+        self.trace_order_by(select, &scope, &columns);
         Some(columns)
     }
 
-    fn order(
+    fn trace_order_by(
         &mut self,
         select: &'a pb::SelectStmt,
         scope: &LineageScope<'a, '_>,
@@ -265,7 +291,7 @@ impl<'a> LineagePass<'a> {
                 // WITH TIES returns all rows that equal the last one.
                 let has_ties =
                     self.masks.is_some() && select.limit_option() == pb::LimitOption::WithTies;
-                self.sorted(
+                self.trace_sort_key(
                     if has_ties { IndirectUse::Group } else { IndirectUse::Order },
                     node,
                     scope,
@@ -278,7 +304,7 @@ impl<'a> LineagePass<'a> {
     /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
     /// an output column. A position counts as every column, so that statements which differ only in
     /// integers have the same facts.
-    fn sorted(
+    fn trace_sort_key(
         &mut self,
         place: IndirectUse,
         node: &'a Node,
@@ -287,37 +313,37 @@ impl<'a> LineagePass<'a> {
     ) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
-                let columns = masked::at_position(node, columns)
+                let columns = masked::output_at_position(node, columns)
                     .filter(|_| self.masks.is_some())
                     .map_or(columns, std::slice::from_ref);
-                columns.iter().for_each(|c| self.place_value(place, &c.value));
+                columns.iter().for_each(|c| self.record_value_uses(place, &c.value));
             }
             Some(NodeEnum::ColumnRef(column)) => {
                 let name = match column.fields.as_slice() {
-                    [name] => parse::string(name),
+                    [name] => parse::as_string(name),
                     _ => None,
                 };
                 for column in columns.iter().filter(|c| Some(c.name.as_str()) == name) {
-                    self.place_value(place, &column.value);
+                    self.record_value_uses(place, &column.value);
                 }
                 let known = columns.iter().any(|c| Some(c.name.as_str()) == name);
                 let mut sum = LineageAccumulator::new();
-                self.expression(node, scope, &mut sum);
+                self.trace_expr(node, scope, &mut sum);
                 sum.unknown &= !known;
-                self.place(place, sum);
+                self.record_uses(place, sum);
             }
             Some(NodeEnum::GroupingSet(set)) => {
-                set.content.iter().for_each(|it| self.sorted(place, it, scope, columns))
+                set.content.iter().for_each(|it| self.trace_sort_key(place, it, scope, columns))
             }
             Some(NodeEnum::RowExpr(row)) => {
-                row.args.iter().for_each(|it| self.sorted(place, it, scope, columns))
+                row.args.iter().for_each(|it| self.trace_sort_key(place, it, scope, columns))
             }
-            _ => self.uses(place, Some(node), scope),
+            _ => self.trace_indirect_use(place, Some(node), scope),
         }
     }
 
-    fn place_value(&mut self, place: IndirectUse, value: &ValueLineage) {
-        let afford = self.afford(1 + value.sources.len());
+    fn record_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {
+        let afford = self.charge_budget(1 + value.sources.len());
         self.found.partial |= !afford || value.derivation == Derivation::Unknown;
         if !afford {
             return;
@@ -325,14 +351,15 @@ impl<'a> LineagePass<'a> {
         self.found.uses.extend(value.sources.iter().map(|s| (place, *s)));
     }
 
-    fn set_operation(
+    fn trace_set_operation(
         &mut self,
         select: &pb::SelectStmt,
         left: &'a pb::SelectStmt,
         right: &'a pb::SelectStmt,
         scope: &LineageScope<'a, '_>,
     ) -> Option<Vec<TracedColumn>> {
-        let (left, right) = (self.select(left, Some(scope)), self.select(right, Some(scope)));
+        let (left, right) =
+            (self.trace_select(left, Some(scope)), self.trace_select(right, Some(scope)));
         let (left, right) = (left?, right?);
         let compares = !select.all || select.op() != pb::SetOperation::SetopUnion;
         let columns: Vec<TracedColumn> = left
@@ -342,18 +369,22 @@ impl<'a> LineagePass<'a> {
                 let same = a.value.derivation == b.value.derivation;
                 let identity = same && a.value.derivation == Derivation::Identity;
                 let mut sum = LineageAccumulator::new();
-                self.add(&mut sum, &a.value);
-                self.add(&mut sum, &b.value);
-                TracedColumn { name: a.name, value: sum.value(identity) }
+                self.add_sources(&mut sum, &a.value);
+                self.add_sources(&mut sum, &b.value);
+                TracedColumn { name: a.name, value: sum.into_lineage(identity) }
             })
             .collect();
         if compares {
-            columns.iter().for_each(|c| self.place_value(IndirectUse::Group, &c.value));
+            columns.iter().for_each(|c| self.record_value_uses(IndirectUse::Group, &c.value));
         }
         Some(columns)
     }
 
-    fn values(&mut self, lists: &'a [Node], scope: &LineageScope<'a, '_>) -> Vec<TracedColumn> {
+    fn trace_values_lists(
+        &mut self,
+        lists: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+    ) -> Vec<TracedColumn> {
         let mut sums: Vec<LineageAccumulator> = Vec::new();
         for list in lists {
             let Some(NodeEnum::List(list)) = &list.node else { continue };
@@ -362,18 +393,18 @@ impl<'a> LineagePass<'a> {
                     sums.push(LineageAccumulator::new());
                 }
                 if let Some(sum) = sums.get_mut(at) {
-                    self.expression(item, scope, sum);
+                    self.trace_expr(item, scope, sum);
                 }
             }
         }
         let column = |(at, sum): (usize, LineageAccumulator)| TracedColumn {
             name: format!("column{}", at + 1),
-            value: sum.value(false),
+            value: sum.into_lineage(false),
         };
         sums.into_iter().enumerate().map(column).collect()
     }
 
-    fn ctes(&mut self, clause: Option<&'a pb::WithClause>, scope: &mut LineageScope<'a, '_>) {
+    fn trace_ctes(&mut self, clause: Option<&'a pb::WithClause>, scope: &mut LineageScope<'a, '_>) {
         let Some(clause) = clause else { return };
         for node in &clause.ctes {
             let Some(NodeEnum::CommonTableExpr(cte)) = &node.node else { continue };
@@ -381,63 +412,67 @@ impl<'a> LineagePass<'a> {
                 // A recursive reference has columns that are not known yet.
                 scope.ctes.push((&cte.ctename, None));
                 let first = masked::non_recursive_term(self, cte, scope);
-                scope.ctes.push((&cte.ctename, first.map(|it| renamed(it, &cte.aliascolnames))));
+                scope
+                    .ctes
+                    .push((&cte.ctename, first.map(|it| rename_columns(it, &cte.aliascolnames))));
             }
             let columns = match cte.ctequery.as_deref().map(|q| &q.node) {
-                Some(Some(NodeEnum::SelectStmt(query))) => self.select(query, Some(scope)),
+                Some(Some(NodeEnum::SelectStmt(query))) => self.trace_select(query, Some(scope)),
                 _ => {
                     self.found.partial = true;
-                    masked::write_in_cte(self, cte.ctequery.as_deref(), scope)
+                    masked::trace_cte_write(self, cte.ctequery.as_deref(), scope)
                 }
             };
-            let columns = columns.map(|c| renamed(c, &cte.aliascolnames));
+            let columns = columns.map(|c| rename_columns(c, &cte.aliascolnames));
             scope.ctes.push((&cte.ctename, columns));
         }
     }
 
-    fn from(&mut self, node: &'a Node, scope: &mut LineageScope<'a, '_>) {
+    fn trace_from_item(&mut self, node: &'a Node, scope: &mut LineageScope<'a, '_>) {
         match &node.node {
             Some(NodeEnum::RangeVar(relation)) => {
-                let item = self.range_var(relation, scope);
+                let item = self.trace_range_var(relation, scope);
                 scope.items.push(item);
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
                 let columns = match subselect.subquery.as_deref().map(|q| &q.node) {
-                    Some(Some(NodeEnum::SelectStmt(query))) => self.select(query, Some(scope)),
+                    Some(Some(NodeEnum::SelectStmt(query))) => {
+                        self.trace_select(query, Some(scope))
+                    }
                     _ => None,
                 };
                 self.found.partial |= columns.is_none();
-                push(
+                push_from_item(
                     scope,
                     subselect.alias.as_ref(),
                     columns.map_or(FromItemColumns::Any, FromItemColumns::Derived),
                 );
             }
-            Some(NodeEnum::JoinExpr(join)) => self.join(join, scope),
+            Some(NodeEnum::JoinExpr(join)) => self.trace_join(join, scope),
             Some(NodeEnum::RangeTableSample(sample)) => {
                 if let Some(relation) = sample.relation.as_deref() {
-                    self.from(relation, scope);
+                    self.trace_from_item(relation, scope);
                 }
             }
             Some(NodeEnum::RangeFunction(function)) => {
                 for part in &function.functions {
-                    self.uses(IndirectUse::Filter, Some(part), scope);
+                    self.trace_indirect_use(IndirectUse::Filter, Some(part), scope);
                 }
-                push(scope, function.alias.as_ref(), FromItemColumns::Any);
+                push_from_item(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
             _ => {
                 self.found.partial = true;
-                push(scope, None, FromItemColumns::Any);
+                push_from_item(scope, None, FromItemColumns::Any);
             }
         }
     }
 
-    fn join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
+    fn trace_join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
         let start = scope.items.len();
-        join.larg.iter().for_each(|side| self.from(side, scope));
+        join.larg.iter().for_each(|side| self.trace_from_item(side, scope));
         let middle = scope.items.len();
-        join.rarg.iter().for_each(|side| self.from(side, scope));
-        self.uses(IndirectUse::Join, join.quals.as_deref(), scope);
+        join.rarg.iter().for_each(|side| self.trace_from_item(side, scope));
+        self.trace_indirect_use(IndirectUse::Join, join.quals.as_deref(), scope);
         let natural = if join.is_natural {
             masked::common_columns(&scope.items, start, middle)
         } else {
@@ -446,25 +481,25 @@ impl<'a> LineagePass<'a> {
         for name in join
             .using_clause
             .iter()
-            .filter_map(parse::string)
+            .filter_map(parse::as_string)
             .chain(natural.iter().map(String::as_str))
         {
             let mut sum = LineageAccumulator::new();
             for item in scope.items.iter().skip(start) {
-                self.item_column(item, name, &mut sum);
+                self.trace_item_column(item, name, &mut sum);
             }
-            self.place(IndirectUse::Join, sum);
+            self.record_uses(IndirectUse::Join, sum);
         }
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
             self.found.partial = true;
             let mut columns = Vec::new();
             let joined = scope.items.iter().skip(start).filter(|_| self.masks.is_some());
-            joined.for_each(|item| expression::all_of(item, &mut columns));
-            let is_known = !columns.is_empty() && self.afford(work_of(&columns));
+            joined.for_each(|item| expression::push_item_columns(item, &mut columns));
+            let is_known = !columns.is_empty() && self.charge_budget(columns_cost(&columns));
             scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
             if join.alias.is_some() || join.join_using_alias.is_some() {
-                push(
+                push_from_item(
                     scope,
                     join.alias.as_ref().or(join.join_using_alias.as_ref()),
                     if is_known { FromItemColumns::Derived(columns) } else { FromItemColumns::Any },
@@ -473,7 +508,7 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn range_var(
+    fn trace_range_var(
         &mut self,
         relation: &'a pb::RangeVar,
         scope: &LineageScope<'a, '_>,
@@ -483,24 +518,24 @@ impl<'a> LineagePass<'a> {
         let cte =
             if relation.schemaname.is_empty() { find_cte(scope, &relation.relname) } else { None };
         let columns = match cte {
-            Some(Some(columns)) if self.afford(work_of(columns)) => {
+            Some(Some(columns)) if self.charge_budget(columns_cost(columns)) => {
                 FromItemColumns::Derived(columns.clone())
             }
             Some(Some(_)) => FromItemColumns::Any,
             Some(None) => FromItemColumns::Any,
-            None => self.relation(relation),
+            None => self.relation_columns(relation),
         };
         let renames = alias.map_or(&[][..], |a| &a.colnames);
         LineageFromItem { alias: name, renames, columns, unqualified: true }
     }
 
-    fn relation(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
+    fn relation_columns(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
         let ResolvedRelation::Relation(found) =
             self.names.resolve(self.catalog.into(), &relation.schemaname, &relation.relname)
         else {
             return FromItemColumns::Any;
         };
-        let follows = match self.into {
+        let follows = match self.expansion {
             ViewExpansion::Nothing => false,
             ViewExpansion::Views => found.kind == writ_model::RelationKind::View,
             ViewExpansion::All => true,
@@ -508,10 +543,10 @@ impl<'a> LineagePass<'a> {
         let Some(definition) = found.definition.as_deref().filter(|_| follows) else {
             return FromItemColumns::Relation(found);
         };
-        if self.depth >= QUERY_DEPTH_MAX || !self.afford(definition.len()) {
+        if self.depth >= QUERY_DEPTH_MAX || !self.charge_budget(definition.len()) {
             return FromItemColumns::Any;
         }
-        match self.below(definition) {
+        match self.trace_nested_view(definition) {
             Some((columns, below)) => {
                 self.found.uses.extend(below.uses);
                 self.found.partial |= below.partial;

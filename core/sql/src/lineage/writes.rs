@@ -4,14 +4,14 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 use writ_model::lineage::{IndirectUse, SourceColumn};
 
-use super::helpers::{is_column, number};
+use super::helpers::{column_number, is_column};
 use super::{
     FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn,
 };
 
 impl<'a> LineagePass<'a> {
     /// Analyses a write, and returns the columns of its RETURNING list.
-    pub(super) fn change(
+    pub(super) fn trace_write(
         &mut self,
         node: &'a Node,
         around: Option<&LineageScope<'a, '_>>,
@@ -24,9 +24,9 @@ impl<'a> LineagePass<'a> {
             _ => return None,
         };
         let target = relation?;
-        let mut scope = LineageScope { items: Vec::new(), around, ctes: Vec::new() };
-        self.ctes(with, &mut scope);
-        let item = self.range_var(target, &scope);
+        let mut scope = LineageScope { items: Vec::new(), outer: around, ctes: Vec::new() };
+        self.trace_ctes(with, &mut scope);
+        let item = self.trace_range_var(target, &scope);
         let relation = match item.columns {
             FromItemColumns::Relation(relation) => Some(relation),
             _ => None,
@@ -34,42 +34,57 @@ impl<'a> LineagePass<'a> {
         scope.items.push(item);
         let returning = match &node.node {
             Some(NodeEnum::InsertStmt(insert)) => {
-                self.insert(insert, relation, &mut scope);
+                self.trace_insert(insert, relation, &mut scope);
                 &insert.returning_clause
             }
             Some(NodeEnum::UpdateStmt(update)) => {
                 for from in &update.from_clause {
-                    self.from(from, &mut scope);
+                    self.trace_from_item(from, &mut scope);
                 }
-                self.assign(relation, &update.target_list, &scope);
-                self.uses(IndirectUse::Filter, update.where_clause.as_deref(), &scope);
+                self.trace_set_list(relation, &update.target_list, &scope);
+                self.trace_indirect_use(
+                    IndirectUse::Filter,
+                    update.where_clause.as_deref(),
+                    &scope,
+                );
                 &update.returning_clause
             }
             Some(NodeEnum::DeleteStmt(delete)) => {
                 for from in &delete.using_clause {
-                    self.from(from, &mut scope);
+                    self.trace_from_item(from, &mut scope);
                 }
-                self.uses(IndirectUse::Filter, delete.where_clause.as_deref(), &scope);
+                self.trace_indirect_use(
+                    IndirectUse::Filter,
+                    delete.where_clause.as_deref(),
+                    &scope,
+                );
                 &delete.returning_clause
             }
             Some(NodeEnum::MergeStmt(merge)) => {
-                merge.source_relation.iter().for_each(|source| self.from(source, &mut scope));
-                self.uses(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
+                merge
+                    .source_relation
+                    .iter()
+                    .for_each(|source| self.trace_from_item(source, &mut scope));
+                self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
                 for clause in &merge.merge_when_clauses {
                     if let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node {
-                        self.uses(IndirectUse::Filter, clause.condition.as_deref(), &scope);
+                        self.trace_indirect_use(
+                            IndirectUse::Filter,
+                            clause.condition.as_deref(),
+                            &scope,
+                        );
                     }
                 }
                 &merge.returning_clause
             }
             _ => &None,
         };
-        let columns = self.targets(&returning.as_ref()?.exprs, &scope);
+        let columns = self.trace_targets(&returning.as_ref()?.exprs, &scope);
         self.found.outputs = columns.iter().map(|it| it.value.clone()).collect();
         Some(columns)
     }
 
-    fn insert(
+    fn trace_insert(
         &mut self,
         insert: &'a pb::InsertStmt,
         target: Option<&Relation>,
@@ -80,10 +95,10 @@ impl<'a> LineagePass<'a> {
                 // The source does not see the target.
                 let outer = LineageScope {
                     items: Vec::new(),
-                    around: scope.around,
+                    outer: scope.outer,
                     ctes: std::mem::take(&mut scope.ctes),
                 };
-                let columns = self.select(select, Some(&outer));
+                let columns = self.trace_select(select, Some(&outer));
                 scope.ctes = outer.ctes;
                 self.found.partial |= columns.is_none();
                 columns.unwrap_or_default()
@@ -92,7 +107,7 @@ impl<'a> LineagePass<'a> {
         };
         if let Some(target) = target {
             let named = insert.cols.iter().filter_map(|c| match &c.node {
-                Some(NodeEnum::ResTarget(column)) => Some(number(target, &column.name)),
+                Some(NodeEnum::ResTarget(column)) => Some(column_number(target, &column.name)),
                 _ => None,
             });
             let numbers: Vec<Option<i16>> = if insert.cols.is_empty() {
@@ -113,12 +128,12 @@ impl<'a> LineagePass<'a> {
                 columns: FromItemColumns::Any,
                 unqualified: false,
             });
-            self.assign(target, &conflict.target_list, scope);
-            self.uses(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
+            self.trace_set_list(target, &conflict.target_list, scope);
+            self.trace_indirect_use(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
         }
     }
 
-    fn assign(
+    fn trace_set_list(
         &mut self,
         target: Option<&Relation>,
         list: &'a [Node],
@@ -127,16 +142,16 @@ impl<'a> LineagePass<'a> {
         for item in list {
             let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
             let mut sum = LineageAccumulator::new();
-            self.optional(column.val.as_deref(), scope, &mut sum);
+            self.trace_optional(column.val.as_deref(), scope, &mut sum);
             let Some((relation, number)) =
-                target.and_then(|t| Some((t.oid, number(t, &column.name)?)))
+                target.and_then(|t| Some((t.oid, column_number(t, &column.name)?)))
             else {
                 self.found.partial = true;
                 continue;
             };
             let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
             let place = SourceColumn { relation, column: number };
-            self.found.assignments.push((place, sum.value(identity)));
+            self.found.assignments.push((place, sum.into_lineage(identity)));
         }
     }
 }

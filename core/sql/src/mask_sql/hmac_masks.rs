@@ -5,7 +5,7 @@
 //! NULL.
 
 use crate::mask_sql::mask_expressions::{MaskInput, op};
-use crate::mask_sql::unkeyed_masks::in_range;
+use crate::mask_sql::unkeyed_masks::guard_date_range;
 
 /// The settings that hold the mask key: its 64-byte block with HMAC's inner and outer padding, in
 /// hexadecimal. Set them at session startup, so that RESET restores them.
@@ -48,7 +48,7 @@ impl HmacPurpose {
 
 /// Returns SQL for the HMAC of `message`, a `bytea` expression. The key is read once per statement,
 /// not per row.
-fn hmac(purpose: HmacPurpose, message: &str) -> String {
+fn hmac_sql(purpose: HmacPurpose, message: &str) -> String {
     let [inner, outer] = MASK_KEY_SETTINGS;
     let read = |setting: &str, suffix: &str| {
         let key = format!("NULLIF(pg_catalog.current_setting('{setting}', true), '')");
@@ -60,7 +60,7 @@ fn hmac(purpose: HmacPurpose, message: &str) -> String {
 }
 
 /// Returns SQL for a number from 0 to 2^63 - 1, taken from the first bytes of an HMAC.
-fn number_of(hmac: &str) -> String {
+fn hmac_number_sql(hmac: &str) -> String {
     let digits = format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 8), 'hex')");
     let bits = op("'x'::pg_catalog.text", "||", &digits);
     op(&format!("({bits}::bit(64))::pg_catalog.int8"), "&", "9223372036854775807")
@@ -68,12 +68,15 @@ fn number_of(hmac: &str) -> String {
 
 /// Returns SQL for a value's bytes, which are the same in every session and for every type that can
 /// hold the value. Returns `None` for types without keyed masks.
-fn bytes(column: &MaskInput<'_>) -> Option<String> {
+fn canonical_bytes_sql(column: &MaskInput<'_>) -> Option<String> {
     let value = column.value;
     Some(match column.base {
         _ if column.is_text() => {
             // To the server's own encoding: nothing is converted, and nothing can fail.
-            format!("pg_catalog.convert_to({}, pg_catalog.getdatabaseencoding())", column.text())
+            format!(
+                "pg_catalog.convert_to({}, pg_catalog.getdatabaseencoding())",
+                column.cast_to_text()
+            )
         }
         "smallint" | "integer" | "bigint" => {
             format!("pg_catalog.int8send(({value})::pg_catalog.int8)")
@@ -94,9 +97,9 @@ fn bytes(column: &MaskInput<'_>) -> Option<String> {
 }
 
 /// Masks a value with a keyed hash.
-pub(crate) fn hash(column: &MaskInput<'_>, characters: u8) -> Option<String> {
+pub(crate) fn hash_mask(column: &MaskInput<'_>, characters: u8) -> Option<String> {
     let type_name = column.type_name;
-    let hmac = hmac(HmacPurpose::Hash, &bytes(column)?);
+    let hmac = hmac_sql(HmacPurpose::Hash, &canonical_bytes_sql(column)?);
     let hashed = match column.base {
         _ if column.is_text() => {
             let length = usize::from(characters);
@@ -106,32 +109,32 @@ pub(crate) fn hash(column: &MaskInput<'_>, characters: u8) -> Option<String> {
             }
             format!("pg_catalog.left(pg_catalog.encode({hmac}, 'hex'), {length})")
         }
-        "uuid" => uuid(&hmac),
+        "uuid" => hmac_uuid_sql(&hmac),
         "bytea" => hmac,
-        "bigint" => number_of(&hmac),
-        "integer" => op(&number_of(&hmac), "&", "2147483647"),
+        "bigint" => hmac_number_sql(&hmac),
+        "integer" => op(&hmac_number_sql(&hmac), "&", "2147483647"),
         _ => return None,
     };
     Some(format!("({hashed})::{type_name}"))
 }
 
-fn uuid(hmac: &str) -> String {
+fn hmac_uuid_sql(hmac: &str) -> String {
     format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 16), 'hex')")
 }
 
 /// Masks a value with a token that replaces digits by digits and letters by letters. Non-ASCII
 /// letters become lower-case ASCII letters.
-pub(crate) fn token(column: &MaskInput<'_>) -> Option<String> {
-    let hmac = hmac(HmacPurpose::Token, &bytes(column)?);
+pub(crate) fn token_mask(column: &MaskInput<'_>) -> Option<String> {
+    let hmac = hmac_sql(HmacPurpose::Token, &canonical_bytes_sql(column)?);
     match column.base {
-        _ if column.is_text() => Some(token_of_text(column, &hmac)),
-        "uuid" => Some(format!("({})::{}", uuid(&hmac), column.type_name)),
-        _ => token_of_integer(column, &hmac),
+        _ if column.is_text() => Some(text_token_mask(column, &hmac)),
+        "uuid" => Some(format!("({})::{}", hmac_uuid_sql(&hmac), column.type_name)),
+        _ => integer_token_mask(column, &hmac),
     }
 }
 
 /// Masks an integer with a token that has the same sign and number of digits, and fits the type.
-fn token_of_integer(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
+fn integer_token_mask(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
     let max = integer_bounds(column.base)?.1;
     let wide = format!("({value})::pg_catalog.numeric");
@@ -148,14 +151,14 @@ fn token_of_integer(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
          LEAST(pg_catalog.rpad('9', {digits}, '9')::pg_catalog.numeric, {max}::pg_catalog.numeric) AS high, \
          ({})::pg_catalog.numeric AS chosen) writ_range)",
         op("writ_range.sign", "*", &chosen),
-        number_of(hmac)
+        hmac_number_sql(hmac)
     ))
 }
 
-fn token_of_text(column: &MaskInput<'_>, hmac: &str) -> String {
+fn text_token_mask(column: &MaskInput<'_>, hmac: &str) -> String {
     const BYTE: &str = "writ_chosen.byte";
     const CODE: &str = "writ_chosen.code";
-    let text = column.text();
+    let text = column.cast_to_text();
     let letter = |first: u8, count: u8| {
         let chosen = op(BYTE, "%", &count.to_string());
         format!("pg_catalog.chr({})", op(&first.to_string(), "+", &chosen))
@@ -183,7 +186,7 @@ fn token_of_text(column: &MaskInput<'_>, hmac: &str) -> String {
          pg_catalog.get_byte(writ_key.hmac, {place}::pg_catalog.int4) AS byte FROM (SELECT {hmac} AS hmac OFFSET 0) \
          writ_key, pg_catalog.regexp_split_to_table({text}, '') WITH ORDINALITY AS writ_letters(letter, place)) \
          writ_chosen WHERE writ_chosen.byte IS NOT NULL), {constant}) END",
-        constant = column.constant(),
+        constant = column.redacted_sql(),
         type_name = column.type_name,
     )
 }
@@ -199,12 +202,12 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
 }
 
 /// Masks a number by changing it by at most `percent` percent.
-pub(crate) fn noise(column: &MaskInput<'_>, percent: u8) -> Option<String> {
+pub(crate) fn noise_mask(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
-    let hmac = hmac(HmacPurpose::Noise, &bytes(column)?);
+    let hmac = hmac_sql(HmacPurpose::Noise, &canonical_bytes_sql(column)?);
     // From 1 - percent to 1 + percent.
     let spread = (NOISE_STEPS * 2 + 1).to_string();
-    let chosen = op(&op(&number_of(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
+    let chosen = op(&op(&hmac_number_sql(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
     let part = op(&format!("{chosen}::pg_catalog.numeric"), "*", &percent.to_string());
     let factor = op("1", "+", &op(&part, "/", &format!("{NOISE_STEPS}00")));
     let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
@@ -221,7 +224,7 @@ pub(crate) fn noise(column: &MaskInput<'_>, percent: u8) -> Option<String> {
             op(wide, "=", "0"),
             op(&size, "<", NOISE_MAX),
             op(&size, ">", min),
-            column.constant()
+            column.redacted_sql()
         )
     };
     if let Some((least, most)) = integer_bounds(base) {
@@ -257,10 +260,10 @@ fn numeric_bounds(type_name: &str) -> Option<(String, String)> {
 }
 
 /// Masks a date by shifting it by at most `days` days. Equal dates shift by the same amount.
-pub(crate) fn shift(column: &MaskInput<'_>, days: u16) -> Option<String> {
+pub(crate) fn date_shift_mask(column: &MaskInput<'_>, days: u16) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let by = |most: u32| {
-        let chosen = number_of(&hmac(HmacPurpose::Shift, &bytes(column)?));
+        let chosen = hmac_number_sql(&hmac_sql(HmacPurpose::Shift, &canonical_bytes_sql(column)?));
         let spread = (most * 2 + 1).to_string();
         Some(op(&op(&chosen, "%", &spread), "-", &most.to_string()))
     };
@@ -276,5 +279,5 @@ pub(crate) fn shift(column: &MaskInput<'_>, days: u16) -> Option<String> {
         }
         _ => return None,
     };
-    Some(in_range(column, &format!("{moved}::{type_name}")))
+    Some(guard_date_range(column, &format!("{moved}::{type_name}")))
 }

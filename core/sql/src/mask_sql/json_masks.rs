@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::mask_sql::mask_expressions::{MaskInput, literal, op};
+use crate::mask_sql::mask_expressions::{MaskInput, op, quote_literal};
 
 /// The JSON value that replaces a masked value.
 const HIDDEN: &str = "'\"***\"'";
@@ -15,18 +15,18 @@ const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
 const PIECES: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
 
 /// Masks the values at `paths`, or all values if `paths` is empty.
-pub(crate) fn json(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> Option<String> {
+pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> Option<String> {
     match (column.base, paths.is_empty()) {
-        ("json" | "jsonb", true) => Some(all(column)),
-        ("jsonb", false) => Some(some(column, paths)),
-        // The paths of `json` could only be followed by reading it as jsonb, which not every document is.
+        ("json" | "jsonb", true) => Some(mask_all_values(column)),
+        ("jsonb", false) => Some(mask_paths(column, paths)),
+        // The paths of `json_mask` could only be followed by reading it as jsonb, which not every document is.
         _ => None,
     }
 }
 
 /// Masks every string, number and boolean, by splitting the document into tokens and joining them
 /// again.
-fn all(column: &MaskInput<'_>) -> String {
+fn mask_all_values(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
     let pieces = literal_with_backslashes(PIECES);
     let length = "pg_catalog.length(writ_document.document)";
@@ -37,28 +37,28 @@ fn all(column: &MaskInput<'_>) -> String {
          writ_pieces.place))::{type_name} FROM pg_catalog.regexp_matches(writ_document.document, {pieces}, 'g') WITH \
          ORDINALITY AS writ_pieces(piece, place)) END FROM (SELECT ({value})::pg_catalog.text AS document OFFSET 0) \
          writ_document) END",
-        column.constant()
+        column.redacted_sql()
     )
 }
 
 fn literal_with_backslashes(text: &str) -> String {
-    format!("E{}", literal(&text.replace('\\', "\\\\")))
+    format!("E{}", quote_literal(&text.replace('\\', "\\\\")))
 }
 
 /// Masks the values at `paths`. If a path runs into a value that is not an object, that whole value
 /// is masked. A document that is not an object is masked entirely.
-fn some(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
+fn mask_paths(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
     let MaskInput { type_name, value, .. } = column;
     let mut masked = (*value).to_owned();
     for path in paths {
-        let place = place(value, path);
+        let place = masked_path_sql(value, path);
         masked =
             format!("pg_catalog.jsonb_set({masked}, {place}, {HIDDEN}::pg_catalog.jsonb, false)");
     }
     let object = op(&format!("pg_catalog.jsonb_typeof({value})"), "=", "'object'");
     format!(
         "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {object} THEN {masked} ELSE {} END",
-        column.constant()
+        column.redacted_sql()
     )
 }
 
@@ -67,9 +67,9 @@ fn some(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
 ///
 /// Every path is evaluated on the original document, so that no expression has to repeat all
 /// earlier ones.
-fn place(value: &str, path: &[String]) -> String {
+fn masked_path_sql(value: &str, path: &[String]) -> String {
     let array = |names: &[String]| {
-        let names: Vec<String> = names.iter().map(|n| literal(n)).collect();
+        let names: Vec<String> = names.iter().map(|n| quote_literal(n)).collect();
         format!("ARRAY[{}]::pg_catalog.text[]", names.join(", "))
     };
     let mut cases = String::new();

@@ -9,22 +9,22 @@ use writ_model::{
     Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
-use crate::mask_sql::mask_expressions::{self, value};
+use crate::mask_sql::mask_expressions::{self, mask_sql};
 use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::family;
-use crate::syntax_tree::nodes::is_fixed;
+use crate::names::scope::inheritance_family;
+use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::system_catalogs;
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
-pub(crate) fn of(
+pub(crate) fn for_relation(
     catalog: CatalogOverlay<'_>,
     masks: &ColumnMasks,
     relation: &Relation,
     only: bool,
 ) -> BTreeMap<String, ColumnMask> {
     let mut found = BTreeMap::new();
-    for member in family(catalog, relation, only) {
+    for member in inheritance_family(catalog, relation, only) {
         for (column, mask) in masks.relation(&member.schema, &member.name).into_iter().flatten() {
             if relation.column(column).is_none() {
                 continue;
@@ -39,7 +39,7 @@ pub(crate) fn of(
 }
 
 /// Returns true if `facts` include a read of a masked column.
-pub(crate) fn touched(
+pub(crate) fn reads_masked_column(
     catalog: CatalogOverlay<'_>,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -53,7 +53,11 @@ pub(crate) fn touched(
 }
 
 /// Returns whether the statement names a relation that the rewrite has to look at, whichever columns it uses.
-pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+pub(crate) fn names_masked_relation(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
     let is_inlined = |used: &RelationUse| {
         let is_view = |r: &Relation| r.definition.is_some() && !r.is_system();
         masks.is_restricted() && catalog.relation_by_oid(used.oid).is_some_and(is_view)
@@ -65,13 +69,18 @@ pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &State
 
 /// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A
 /// relation that is not in the snapshot may contain anything, unless it is temporary.
-pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
+pub(crate) fn rows_are_masked(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    schema: &str,
+    name: &str,
+) -> bool {
     if masks.is_empty() || schema.starts_with("pg_temp") {
         return false;
     }
     catalog
         .relation(schema, name)
-        .is_none_or(|found| !of(catalog.into(), masks, found, false).is_empty())
+        .is_none_or(|found| !for_relation(catalog.into(), masks, found, false).is_empty())
 }
 
 /// A relation with masked columns, as one FROM item reads it.
@@ -81,7 +90,7 @@ pub(crate) struct MaskedSource<'a> {
     /// True if inheritance children are excluded (`ONLY`).
     pub(crate) only: bool,
     /// The system columns to pass through.
-    pub(crate) places: &'a [&'static str],
+    pub(crate) system_columns: &'a [&'static str],
     /// The masked columns whose masks are computed from their values. The other masks are constants, so the session's role
     /// needs no privilege on a masked column that the statement does not read.
     pub(crate) computed: BTreeSet<&'a String>,
@@ -89,7 +98,7 @@ pub(crate) struct MaskedSource<'a> {
 
 impl MaskedSource<'_> {
     /// Builds the subselect that replaces `written`. For a view, `inner` is its rewritten definition.
-    pub(crate) fn subselect(
+    pub(crate) fn build_subselect(
         &self,
         inner: Option<Box<pb::SelectStmt>>,
         written: &pb::RangeVar,
@@ -97,54 +106,57 @@ impl MaskedSource<'_> {
         let query = match inner {
             Some(view) if self.masked.is_empty() => view,
             inner => {
-                let mut query = parse::parse_query(&self.text())?;
+                let mut query = parse::parse_query(&self.subselect_sql())?;
                 if let (Some(view), Some(from)) = (inner, query.from_clause.first_mut()) {
-                    from.node = Some(subquery(view, named(&self.relation.name)));
+                    from.node = Some(subquery_node(view, new_alias(&self.relation.name)));
                 }
                 query
             }
         };
-        let alias = written.alias.clone().unwrap_or_else(|| named(&written.relname));
-        Ok(subquery(query, alias))
+        let alias = written.alias.clone().unwrap_or_else(|| new_alias(&written.relname));
+        Ok(subquery_node(query, alias))
     }
 
-    fn text(&self) -> String {
+    fn subselect_sql(&self) -> String {
         let relation = self.relation;
         let table = qualified_name(relation);
-        let keys = system_catalogs::keys_of(&relation.schema, &relation.name);
+        let keys = system_catalogs::sort_keys(&relation.schema, &relation.name);
         let shown = |column: &Column| {
-            let name = quoted(&column.name);
+            let name = quote_ident(&column.name);
             match self.masked.get(&column.name) {
                 Some(mask) if !self.computed.contains(&column.name) => {
-                    format!("{} AS {name}", mask_expressions::constant_value(column, mask, &table))
+                    format!(
+                        "{} AS {name}",
+                        mask_expressions::constant_mask_sql(column, mask, &table)
+                    )
                 }
                 // Even the presence of a statistic depends on the data, so show NULL.
                 Some(mask) if !keys.is_empty() && !column.not_null => {
                     let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
-                    format!("{} AS {name}", value(column, &mask, &name))
+                    format!("{} AS {name}", mask_sql(column, &mask, &name))
                 }
-                Some(mask) => format!("{} AS {name}", value(column, mask, &name)),
+                Some(mask) => format!("{} AS {name}", mask_sql(column, mask, &name)),
                 None => name,
             }
         };
-        let places = self.places.iter().map(|place| (*place).to_owned());
+        let places = self.system_columns.iter().map(|place| (*place).to_owned());
         let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
         let only = if self.only { "ONLY " } else { "" };
         let is_constant =
             |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);
         let condition =
-            if relation.columns.iter().all(is_constant) { any_row(relation) } else { "" };
+            if relation.columns.iter().all(is_constant) { always_true_where(relation) } else { "" };
         format!(
             "SELECT {} FROM {only}{table}{condition}{}",
             columns.join(", "),
-            order(relation, keys)
+            statistics_order_by(relation, keys)
         )
     }
 }
 
 /// Moves a TABLESAMPLE clause into the masked subselect that it applies to. Returns `None` if the subselect does not read a
 /// table, or if an argument is not a constant: client expressions stay out of a real table's scope.
-pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
+pub(crate) fn push_down_tablesample(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
     let mut subselect = sample.relation.as_deref()?.node.clone()?;
     let NodeEnum::RangeSubselect(range) = &mut subselect else { return None };
     let NodeEnum::SelectStmt(query) = range.subquery.as_deref_mut()?.node.as_mut()? else {
@@ -154,7 +166,7 @@ pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
     else {
         return None;
     };
-    if !sample.args.iter().chain(sample.repeatable.as_deref()).all(is_fixed) {
+    if !sample.args.iter().chain(sample.repeatable.as_deref()).all(is_const_or_param) {
         return None;
     }
     let inner = pb::RangeTableSample { relation: Some(Box::new(table.clone())), ..sample.clone() };
@@ -164,19 +176,19 @@ pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
 
 /// Keeps the client's conditions out of a view's definition, as `security_barrier` does. They could otherwise run on rows that
 /// the view hides. PostgreSQL never moves a condition into a query that has an OFFSET.
-pub(crate) fn behind_barrier(mut definition: Box<pb::SelectStmt>) -> Box<pb::SelectStmt> {
+pub(crate) fn add_security_barrier(mut definition: Box<pb::SelectStmt>) -> Box<pb::SelectStmt> {
     if definition.limit_offset.is_none() && definition.limit_count.is_none() {
-        definition.limit_offset = Some(Box::new(Node { node: expression("0") }));
+        definition.limit_offset = Some(Box::new(Node { node: parse_expression("0") }));
         definition.set_limit_option(pb::LimitOption::Count);
     }
     definition
 }
 
-fn named(name: &str) -> pb::Alias {
+fn new_alias(name: &str) -> pb::Alias {
     pb::Alias { aliasname: name.to_owned(), colnames: Vec::new() }
 }
 
-fn subquery(query: Box<pb::SelectStmt>, alias: pb::Alias) -> NodeEnum {
+fn subquery_node(query: Box<pb::SelectStmt>, alias: pb::Alias) -> NodeEnum {
     NodeEnum::RangeSubselect(Box::new(pb::RangeSubselect {
         lateral: false,
         subquery: Some(Box::new(Node { node: Some(NodeEnum::SelectStmt(query)) })),
@@ -185,30 +197,34 @@ fn subquery(query: Box<pb::SelectStmt>, alias: pb::Alias) -> NodeEnum {
 }
 
 /// Returns the expression for an oid constant.
-pub(crate) fn oid(oid: u32) -> Option<NodeEnum> {
-    expression(&format!("{oid}::pg_catalog.oid"))
+pub(crate) fn oid_constant(oid: u32) -> Option<NodeEnum> {
+    parse_expression(&format!("{oid}::pg_catalog.oid"))
 }
 
 /// Returns the expression that replaces `written`, a reference to a masked column.
-pub(crate) fn value_of(written: &[String], column: &Column, mask: &ColumnMask) -> Option<NodeEnum> {
-    let parts: Vec<String> = written.iter().map(|part| quoted(part)).collect();
-    expression(&value(column, mask, &parts.join(".")))
+pub(crate) fn masked_column_node(
+    written: &[String],
+    column: &Column,
+    mask: &ColumnMask,
+) -> Option<NodeEnum> {
+    let parts: Vec<String> = written.iter().map(|part| quote_ident(part)).collect();
+    parse_expression(&mask_sql(column, mask, &parts.join(".")))
 }
 
-/// Like `value_of`, for a role that may not read the column.
-pub(crate) fn constant_of(
+/// Like `masked_column_node`, for a role that may not read the column.
+pub(crate) fn constant_mask_node(
     relation: &Relation,
     column: &Column,
     mask: &ColumnMask,
 ) -> Option<NodeEnum> {
-    expression(&mask_expressions::constant_value(column, mask, &qualified_name(relation)))
+    parse_expression(&mask_expressions::constant_mask_sql(column, mask, &qualified_name(relation)))
 }
 
 pub(crate) fn qualified_name(relation: &Relation) -> String {
-    format!("{}.{}", quoted(&relation.schema), quoted(&relation.name))
+    format!("{}.{}", quote_ident(&relation.schema), quote_ident(&relation.name))
 }
 
-pub(crate) fn expression(text: &str) -> Option<NodeEnum> {
+pub(crate) fn parse_expression(text: &str) -> Option<NodeEnum> {
     let query = parse::parse_query(&format!("SELECT {text}")).ok()?;
     match query.target_list.into_iter().next()?.node? {
         NodeEnum::ResTarget(target) => target.val?.node,
@@ -217,27 +233,30 @@ pub(crate) fn expression(text: &str) -> Option<NodeEnum> {
 }
 
 /// Quotes `name` as an SQL identifier.
-pub(crate) fn quoted(name: &str) -> String {
+pub(crate) fn quote_ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Returns whether the system columns of a relation may be shown. In the statistics catalogs they reveal the widths of samples.
-pub(crate) fn has_places(relation: &Relation) -> bool {
+pub(crate) fn may_show_system_columns(relation: &Relation) -> bool {
     use writ_model::RelationKind as K;
     matches!(relation.kind, K::Table | K::PartitionedTable | K::MaterializedView)
-        && system_catalogs::keys_of(&relation.schema, &relation.name).is_empty()
+        && system_catalogs::sort_keys(&relation.schema, &relation.name).is_empty()
 }
 
 /// Returns a WHERE clause that holds for every row. A query that names no column needs a privilege on some user
 /// column, which a limited role lacks if all of them are masked.
-pub(crate) fn any_row(relation: &Relation) -> &'static str {
-    if has_places(relation) { " WHERE tableoid IS NOT NULL" } else { "" }
+pub(crate) fn always_true_where(relation: &Relation) -> &'static str {
+    if may_show_system_columns(relation) { " WHERE tableoid IS NOT NULL" } else { "" }
 }
 
 /// Returns an ORDER BY clause for a statistics catalog. The physical order of its rows depends on
 /// the widths of sampled values.
-fn order(relation: &Relation, keys: &[&str]) -> String {
-    let here: Vec<String> =
-        keys.iter().filter(|key| relation.column(key).is_some()).map(|key| quoted(key)).collect();
+fn statistics_order_by(relation: &Relation, keys: &[&str]) -> String {
+    let here: Vec<String> = keys
+        .iter()
+        .filter(|key| relation.column(key).is_some())
+        .map(|key| quote_ident(key))
+        .collect();
     if here.is_empty() { String::new() } else { format!(" ORDER BY {}", here.join(", ")) }
 }

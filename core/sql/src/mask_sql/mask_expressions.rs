@@ -29,8 +29,8 @@ pub(crate) struct MaskInput<'a> {
 
 impl MaskInput<'_> {
     /// The redacted value as an expression.
-    pub(crate) fn constant(&self) -> String {
-        format!("{}::{}", literal(self.redacted), self.type_name)
+    pub(crate) fn redacted_sql(&self) -> String {
+        format!("{}::{}", quote_literal(self.redacted), self.type_name)
     }
 
     /// The length that the type declares, in characters.
@@ -48,7 +48,7 @@ impl MaskInput<'_> {
     }
 
     /// Returns the value cast to `text`. Only for string types.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn cast_to_text(&self) -> String {
         format!("({})::pg_catalog.text", self.value)
     }
 }
@@ -64,45 +64,45 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// Returns the masked expression for a column that is referenced as `name`. The type is preserved,
 /// and NULL stays NULL.
-pub(crate) fn value(column: &Column, mask: &ColumnMask, name: &str) -> String {
+pub(crate) fn mask_sql(column: &Column, mask: &ColumnMask, name: &str) -> String {
     let type_name = column.type_name.as_str();
     if let Some(element) = type_name.strip_suffix("[]") {
-        return array(type_name, element, mask, name);
+        return array_mask(type_name, element, mask, name);
     }
-    match of_scalar(type_name, mask, name) {
+    match scalar_mask(type_name, mask, name) {
         Some(masked) => masked,
         // A typed NULL without the type's name: a domain may reject NULL, and the name may resolve
         // differently in the client's session.
-        None => null_of(name),
+        None => typed_null_sql(name),
     }
 }
 
 /// Returns a mask that does not refer to the column, for a role that may not read it. `table` is the quoted, qualified name of
 /// the column's relation.
-pub(crate) fn constant_value(column: &Column, mask: &ColumnMask, table: &str) -> String {
-    match redacted(column, mask).filter(|_| mask.kind != MaskKind::Null) {
-        Some(text) => format!("{}::{}", literal(&text), column.type_name),
+pub(crate) fn constant_mask_sql(column: &Column, mask: &ColumnMask, table: &str) -> String {
+    match redacted_text(column, mask).filter(|_| mask.kind != MaskKind::Null) {
+        Some(text) => format!("{}::{}", quote_literal(&text), column.type_name),
         // A field of a NULL row has the column's type, and a domain does not check it.
-        None => format!("(NULL::{table}).{}", crate::mask_sql::mask::quoted(&column.name)),
+        None => format!("(NULL::{table}).{}", crate::mask_sql::mask::quote_ident(&column.name)),
     }
 }
 
 /// Returns the redacted value of a column as text, or `None` if it is NULL or an empty array.
-pub(crate) fn redacted(column: &Column, mask: &ColumnMask) -> Option<String> {
+pub(crate) fn redacted_text(column: &Column, mask: &ColumnMask) -> Option<String> {
     let (base, length) = split_type(&column.type_name);
-    constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
+    redacted_constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
 }
 
 /// Returns true if a column's mask is the same for all values that are not NULL.
 pub(crate) fn is_constant(column: &Column, mask: &ColumnMask) -> bool {
     let redacted = ColumnMask { kind: MaskKind::Redact, ..mask.clone() };
-    mask.kind == MaskKind::Null || value(column, mask, "c") == value(column, &redacted, "c")
+    mask.kind == MaskKind::Null || mask_sql(column, mask, "c") == mask_sql(column, &redacted, "c")
 }
 
 /// Returns true if a column's mask is NULL exactly when its value is. `is_unreadable` means that the
 /// session's role cannot read the column.
 pub(crate) fn preserves_null(column: &Column, mask: &ColumnMask, is_unreadable: bool) -> bool {
-    let has_constant = redacted(column, mask).is_some();
+    let has_constant = redacted_text(column, mask).is_some();
     mask.kind != MaskKind::Null
         && match is_unreadable {
             true => has_constant && column.not_null,
@@ -110,52 +110,52 @@ pub(crate) fn preserves_null(column: &Column, mask: &ColumnMask, is_unreadable: 
         }
 }
 
-fn null_of(name: &str) -> String {
+fn typed_null_sql(name: &str) -> String {
     format!("(SELECT {name} WHERE false)")
 }
 
 /// Returns the masked expression for a built-in scalar type, or `None` for any other type.
-fn of_scalar(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
+fn scalar_mask(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
     let (base, length) = split_type(type_name);
-    let redacted = constant(base, length, mask.tag.as_str())?;
+    let redacted = redacted_constant(base, length, mask.tag.as_str())?;
     let column = MaskInput { type_name, base, value, redacted: &redacted };
     if mask.kind == MaskKind::Null {
         return Some(format!("NULL::{type_name}"));
     }
-    Some(by_kind(&column, &mask.kind).unwrap_or_else(|| redact(&column)))
+    Some(mask_for_kind(&column, &mask.kind).unwrap_or_else(|| redact_mask(&column)))
 }
 
 /// Returns the masked expression, or `None` if the kind of mask does not apply to the type.
-fn by_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> {
+fn mask_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> {
     match kind {
         MaskKind::Redact | MaskKind::Null => None,
-        MaskKind::Partial(part) => unkeyed_masks::partial(column, *part),
-        MaskKind::Bucket(size) => unkeyed_masks::bucket(column, *size),
-        MaskKind::Hash { characters } => hmac_masks::hash(column, *characters),
-        MaskKind::Token => hmac_masks::token(column),
-        MaskKind::Noise { percent } => hmac_masks::noise(column, *percent),
-        MaskKind::Shift { days } => hmac_masks::shift(column, *days),
-        MaskKind::Json { paths } => json_masks::json(column, paths),
+        MaskKind::Partial(part) => unkeyed_masks::partial_mask(column, *part),
+        MaskKind::Bucket(size) => unkeyed_masks::bucket_mask(column, *size),
+        MaskKind::Hash { characters } => hmac_masks::hash_mask(column, *characters),
+        MaskKind::Token => hmac_masks::token_mask(column),
+        MaskKind::Noise { percent } => hmac_masks::noise_mask(column, *percent),
+        MaskKind::Shift { days } => hmac_masks::date_shift_mask(column, *days),
+        MaskKind::Json { paths } => json_masks::json_mask(column, paths),
     }
 }
 
-fn redact(column: &MaskInput<'_>) -> String {
+fn redact_mask(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
-    let some = column.constant();
+    let some = column.redacted_sql();
     format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
 }
 
-/// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
+/// Masks an array. `redact_mask` empties it, because its length is data too. Other kinds mask each
 /// element.
-fn array(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
+fn array_mask(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
     const ELEMENT: &str = "writ_elements.element";
     let (base, length) = split_type(element);
-    let masked = constant(base, length, mask.tag.as_str()).and_then(|redacted| {
+    let masked = redacted_constant(base, length, mask.tag.as_str()).and_then(|redacted| {
         let column = MaskInput { type_name: element, base, value: ELEMENT, redacted: &redacted };
-        by_kind(&column, &mask.kind)
+        mask_for_kind(&column, &mask.kind)
     });
     match masked {
-        _ if mask.kind == MaskKind::Null => null_of(name),
+        _ if mask.kind == MaskKind::Null => typed_null_sql(name),
         // An empty slice keeps the type without naming it.
         None => format!("({name})[1:0]"),
         Some(masked) => format!(
@@ -173,7 +173,7 @@ pub(crate) fn op(one: &str, operator: &str, two: &str) -> String {
 }
 
 /// Quotes `text` as an SQL string literal.
-pub(crate) fn literal(text: &str) -> String {
+pub(crate) fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -220,9 +220,9 @@ const LOOKS: [(&[&str], &str); 5] = [
 ];
 
 /// Returns the redacted constant for a type, or `None` if no constant is certain to be valid.
-fn constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
+fn redacted_constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
     if matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext") {
-        return Some(look(tag).chars().take(length.unwrap_or(usize::MAX)).collect());
+        return Some(redaction_for_tag(tag).chars().take(length.unwrap_or(usize::MAX)).collect());
     }
     CONSTANTS.iter().find(|(types, _)| types.contains(&base)).map(|(_, text)| (*text).to_owned())
 }
@@ -235,14 +235,14 @@ pub(crate) fn is_ordinary_value(text: &str) -> bool {
 /// Returns true if `text` is the redacted constant of some column, and no ordinary value. A short
 /// string column has only the beginning of its tag's string.
 pub(crate) fn is_redacted_constant(text: &str) -> bool {
-    let text = unpadded(text);
+    let text = trim_padding(text);
     let is_constant = CONSTANTS.iter().any(|(_, constant)| *constant == text);
     (is_constant || LOOKS.iter().any(|(_, look)| look.starts_with(text)))
         && !is_ordinary_value(text)
 }
 
 /// Removes the spaces with which PostgreSQL pads a value of the type `character(n)`.
-pub(crate) fn unpadded(text: &str) -> &str {
+pub(crate) fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(' ')
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
 }
 
 /// Returns the redacted string for a tag.
-fn look(tag: &str) -> &'static str {
+fn redaction_for_tag(tag: &str) -> &'static str {
     let leaf = tag.rsplit('.').next().unwrap_or(tag);
     LOOKS.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
 }

@@ -6,7 +6,7 @@
 use pg_query::protobuf::{self as pb, ScanToken, Token};
 use pg_query::{Node, NodeEnum};
 
-use crate::mask_sql::mask::quoted;
+use crate::mask_sql::mask::quote_ident;
 use crate::syntax_tree::parse;
 
 /// One relation name and the query that replaces it.
@@ -29,7 +29,7 @@ impl Splice {
     }
 
     /// Returns the byte range of `[ONLY] [schema.]name`.
-    fn range(&self, tokens: &[ScanToken]) -> Option<(usize, usize)> {
+    fn name_range(&self, tokens: &[ScanToken]) -> Option<(usize, usize)> {
         let is = |at: usize, kind: Token| tokens.get(at).is_some_and(|t| t.token() == kind);
         let name = tokens.binary_search_by_key(&self.location, |token| token.start).ok()?;
         let first = name.checked_sub(1).filter(|at| is(*at, Token::Only)).unwrap_or(name);
@@ -55,13 +55,13 @@ pub(crate) fn apply(
     splices.sort_by_key(|splice| splice.location);
     let (mut spliced, mut copied) = (String::new(), 0);
     for splice in splices {
-        let (start, end) = splice.range(&tokens)?;
+        let (start, end) = splice.name_range(&tokens)?;
         let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };
         let query = pb::ParseResult { version: tree.version, stmts: vec![statement] };
         spliced.push_str(text.get(copied..start)?);
         spliced.push_str(&format!("({})", writ_sql_tree::print(&query).ok()?));
         if let Some(alias) = splice.alias {
-            spliced.push_str(&format!(" {}", quoted(&alias)));
+            spliced.push_str(&format!(" {}", quote_ident(&alias)));
         }
         copied = end;
     }

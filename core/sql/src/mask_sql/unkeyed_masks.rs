@@ -2,7 +2,7 @@
 
 use writ_model::mask::{BucketSize, VisiblePart};
 
-use crate::mask_sql::mask_expressions::{MaskInput, literal, op};
+use crate::mask_sql::mask_expressions::{MaskInput, op, quote_literal};
 
 /// The number of stars that replace the hidden part. It is fixed, so that the length is hidden too.
 const STARS: usize = 4;
@@ -13,70 +13,72 @@ const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSL
 const FLOAT_BUCKET_MAX: &str = "1e15";
 
 /// Masks a string except for `part`.
-pub(crate) fn partial(column: &MaskInput<'_>, part: VisiblePart) -> Option<String> {
+pub(crate) fn partial_mask(column: &MaskInput<'_>, part: VisiblePart) -> Option<String> {
     if !column.is_text() {
         return None;
     }
     match part {
-        VisiblePart::Ends { first, last } => ends(column, usize::from(first), usize::from(last)),
-        VisiblePart::Domain => Some(domain(column)),
+        VisiblePart::Ends { first, last } => {
+            mask_except_ends(column, usize::from(first), usize::from(last))
+        }
+        VisiblePart::Domain => Some(mask_except_domain(column)),
     }
 }
 
 /// Shows the first and last characters of a string. If that would reveal more than half of it, the
 /// string is redacted.
-fn ends(column: &MaskInput<'_>, first: usize, last: usize) -> Option<String> {
+fn mask_except_ends(column: &MaskInput<'_>, first: usize, last: usize) -> Option<String> {
     let MaskInput { type_name, .. } = column;
     let shown = first + last;
     let room = column.length_max().map_or(STARS, |max| max.saturating_sub(shown).min(STARS));
     let mut parts = Vec::new();
-    let text = column.text();
+    let text = column.cast_to_text();
     if first > 0 {
         parts.push(format!("pg_catalog.left({text}, {first})"));
     }
-    parts.push(literal(&"*".repeat(room)));
+    parts.push(quote_literal(&"*".repeat(room)));
     if last > 0 {
         parts.push(format!("pg_catalog.right({text}, {last})"));
     }
     let joined = parts.into_iter().reduce(|one, two| op(&one, "||", &two))?;
     let short = op(&format!("pg_catalog.length({text})"), "<", &(shown * 2).to_string());
-    let constant = column.constant();
+    let constant = column.redacted_sql();
     Some(format!("CASE WHEN {short} THEN {constant} ELSE {joined}::{type_name} END"))
 }
 
 /// Shows the part after the only `@`, if that part looks like a host name.
-fn domain(column: &MaskInput<'_>) -> String {
+fn mask_except_domain(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
-    let text = column.text();
+    let text = column.cast_to_text();
     let part = |number: u8| format!("pg_catalog.split_part({text}, '@', {number})");
     let host = part(2);
-    let rest = format!("pg_catalog.ltrim({host}, {})", literal(HOST_CHARACTERS));
+    let rest = format!("pg_catalog.ltrim({host}, {})", quote_literal(HOST_CHARACTERS));
     let conditions = [op(&host, "<>", "''"), op(&rest, "=", "''"), op(&part(3), "=", "''")];
     format!(
         "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} THEN {}::{type_name} ELSE {} END",
         conditions.join(" AND "),
         op("'***@'", "||", &host),
-        column.constant()
+        column.redacted_sql()
     )
 }
 
 /// Masks a value with the start of its bucket.
-pub(crate) fn bucket(column: &MaskInput<'_>, size: BucketSize) -> Option<String> {
+pub(crate) fn bucket_mask(column: &MaskInput<'_>, size: BucketSize) -> Option<String> {
     match (size, size.unit()) {
-        (BucketSize::Multiple(multiple), _) => number(column, multiple),
-        (_, Some(unit)) => date(column, unit),
+        (BucketSize::Multiple(multiple), _) => number_bucket_mask(column, multiple),
+        (_, Some(unit)) => date_bucket_mask(column, unit),
         _ => None,
     }
 }
 
 /// Rounds a number towards zero, so that the result always fits the type.
-fn number(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
+fn number_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
     let max = match column.base {
         "smallint" => u32::from(i16::MAX.unsigned_abs()),
         "integer" => i32::MAX.unsigned_abs(),
         "bigint" | "numeric" => u32::MAX,
-        "real" | "double precision" => return Some(float(column, multiple)),
+        "real" | "double precision" => return Some(float_bucket_mask(column, multiple)),
         _ => return None,
     };
     if multiple > max {
@@ -87,7 +89,7 @@ fn number(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
     Some(format!("{}::{type_name}", op(value, "-", &rest)))
 }
 
-fn float(column: &MaskInput<'_>, multiple: u32) -> String {
+fn float_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> String {
     let MaskInput { type_name, value, .. } = column;
     let wide = format!("({value})::pg_catalog.float8");
     let by = format!("{multiple}::pg_catalog.float8");
@@ -98,15 +100,15 @@ fn float(column: &MaskInput<'_>, multiple: u32) -> String {
     format!(
         "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {small} THEN {}::{type_name} ELSE {} END",
         op(&whole, "*", &by),
-        column.constant()
+        column.redacted_sql()
     )
 }
 
 /// Truncates a date or timestamp to `unit`. Timestamps with a time zone are truncated in UTC,
 /// because a client could otherwise move the bucket boundaries.
-fn date(column: &MaskInput<'_>, unit: &str) -> Option<String> {
+fn date_bucket_mask(column: &MaskInput<'_>, unit: &str) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
-    let unit = literal(unit);
+    let unit = quote_literal(unit);
     let cut = match column.base {
         "date" | "timestamp" | "timestamp without time zone" => {
             format!("pg_catalog.date_trunc({unit}, ({value})::pg_catalog.timestamp)")
@@ -114,22 +116,22 @@ fn date(column: &MaskInput<'_>, unit: &str) -> Option<String> {
         "timestamp with time zone" => format!("pg_catalog.date_trunc({unit}, {value}, 'UTC')"),
         _ => return None,
     };
-    Some(in_range(column, &format!("({cut})::{type_name}")))
+    Some(guard_date_range(column, &format!("({cut})::{type_name}")))
 }
 
 /// Returns SQL that yields `some` for dates in the years 1 to 9998, and the redacted value
 /// otherwise. Dates near the limits of their type cannot be shifted.
-pub(crate) fn in_range(column: &MaskInput<'_>, some: &str) -> String {
+pub(crate) fn guard_date_range(column: &MaskInput<'_>, some: &str) -> String {
     let MaskInput { type_name, value, .. } = column;
     let zone = if column.base == "timestamp with time zone" { " 00:00:00+00" } else { "" };
     let bound = |year: &str, operator: &str| {
-        let date = literal(&format!("{year}-01-01{zone}"));
+        let date = quote_literal(&format!("{year}-01-01{zone}"));
         op(value, operator, &format!("{date}::{type_name}"))
     };
     format!(
         "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} AND {} THEN {some} ELSE {} END",
         bound("0001", ">="),
         bound("9999", "<"),
-        column.constant()
+        column.redacted_sql()
     )
 }

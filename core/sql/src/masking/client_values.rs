@@ -11,37 +11,39 @@ use crate::syntax_tree::visitor::{Visitor, descend};
 const PLACE: i32 = 1_000_000;
 
 /// Returns the placeholder parameter number for value `n`.
-pub(crate) fn place(n: usize) -> i32 {
+pub(crate) fn placeholder_number(n: usize) -> i32 {
     i32::try_from(n).map_or(PLACE, |n| PLACE.saturating_add(n))
 }
 
 /// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
 /// and column references, and calls no function.
-pub(crate) fn is_steady(value: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_steady);
+pub(crate) fn is_safe_to_repeat(value: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_safe_to_repeat);
     match &value.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_steady),
-        Some(NodeEnum::CollateClause(collated)) => collated.arg.as_deref().is_some_and(is_steady),
+        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_safe_to_repeat),
+        Some(NodeEnum::CollateClause(collated)) => {
+            collated.arg.as_deref().is_some_and(is_safe_to_repeat)
+        }
         Some(NodeEnum::CoalesceExpr(first)) => all(&first.args),
         // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
         Some(NodeEnum::CaseExpr(case)) => {
             let parts = [&case.arg, &case.defresult];
-            parts.into_iter().flatten().all(|part| is_steady(part)) && all(&case.args)
+            parts.into_iter().flatten().all(|part| is_safe_to_repeat(part)) && all(&case.args)
         }
         Some(NodeEnum::CaseWhen(when)) => {
-            [&when.expr, &when.result].into_iter().flatten().all(|part| is_steady(part))
+            [&when.expr, &when.result].into_iter().flatten().all(|part| is_safe_to_repeat(part))
         }
-        Some(NodeEnum::AExpr(compared)) => {
-            [&compared.lexpr, &compared.rexpr].into_iter().flatten().all(|part| is_steady(part))
-        }
+        Some(NodeEnum::AExpr(compared)) => [&compared.lexpr, &compared.rexpr]
+            .into_iter()
+            .flatten()
+            .all(|part| is_safe_to_repeat(part)),
         Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
-        Some(NodeEnum::NullTest(test)) => test.arg.as_deref().is_some_and(is_steady),
+        Some(NodeEnum::NullTest(test)) => test.arg.as_deref().is_some_and(is_safe_to_repeat),
         Some(NodeEnum::List(list)) => all(&list.items),
         Some(NodeEnum::AArrayExpr(array)) => all(&array.elements),
-        Some(NodeEnum::SubLink(_)) => {
-            row_of(value).is_some_and(|row| matches!(row.as_slice(), [value] if is_steady(value)))
-        }
+        Some(NodeEnum::SubLink(_)) => row_values(value)
+            .is_some_and(|row| matches!(row.as_slice(), [value] if is_safe_to_repeat(value))),
         _ => false,
     }
 }
@@ -72,14 +74,14 @@ impl Visitor for InputValueFinder {
 }
 
 /// Returns true if an expression contains a constant, a parameter, a column or a subquery.
-pub(crate) fn is_made_of_any(value: &Node) -> bool {
+pub(crate) fn contains_input_value(value: &Node) -> bool {
     let mut values = InputValueFinder(false);
     values.node(&mut value.clone());
     values.0
 }
 
 /// Returns the values of `ROW(x, y)`, or of `(SELECT x, y)` without other clauses.
-pub(crate) fn row_of(value: &Node) -> Option<Vec<Node>> {
+pub(crate) fn row_values(value: &Node) -> Option<Vec<Node>> {
     let select = match &value.node {
         Some(NodeEnum::RowExpr(row)) => return Some(row.args.clone()),
         Some(NodeEnum::SubLink(link)) => match &link.subselect.as_deref()?.node {
@@ -95,19 +97,19 @@ pub(crate) fn row_of(value: &Node) -> Option<Vec<Node>> {
         };
         targets.iter().map(value).collect()
     };
-    let alone = pb::SelectStmt { target_list: select.target_list.clone(), ..bare() };
+    let alone = pb::SelectStmt { target_list: select.target_list.clone(), ..empty_select() };
     (**select == alone).then(|| values(&select.target_list)).flatten()
 }
 
 /// Returns an empty `SELECT` as the parser produces it.
-fn bare() -> pb::SelectStmt {
+fn empty_select() -> pb::SelectStmt {
     parse::parse_query("SELECT").map_or_else(|_| pb::SelectStmt::default(), |select| *select)
 }
 
 /// Casts a bare NULL to `text`. The deparser would otherwise print a cast of it as `interval NULL`.
-fn with_a_type(value: &Node) -> Node {
+fn cast_bare_null(value: &Node) -> Node {
     let is_null = matches!(&value.node, Some(NodeEnum::AConst(constant)) if constant.isnull);
-    let typed = is_null.then(|| mask::expression("NULL::pg_catalog.text")).flatten();
+    let typed = is_null.then(|| mask::parse_expression("NULL::pg_catalog.text")).flatten();
     typed.map_or_else(|| value.clone(), |node| Node { node: Some(node) })
 }
 
@@ -126,7 +128,7 @@ impl Visitor for PlaceholderFiller<'_> {
             && let Some(value) = usize::try_from(at).ok().and_then(|at| self.values.get(at))
         {
             self.is_refused |= self.sees_table;
-            *node = with_a_type(value);
+            *node = cast_bare_null(value);
             return;
         }
         match node.node.as_mut() {
@@ -157,22 +159,22 @@ impl Visitor for PlaceholderFiller<'_> {
 
 /// Parses an expression that this crate wrote, and replaces `$1000000` and so on by `values`. Returns `None` if a value would be
 /// evaluated in the scope of a table that the expression reads (E7).
-pub(crate) fn filled(text: &str, values: &[&Node]) -> Option<Node> {
-    let mut expression = Node { node: Some(mask::expression(text)?) };
+pub(crate) fn fill_placeholders(text: &str, values: &[&Node]) -> Option<Node> {
+    let mut expression = Node { node: Some(mask::parse_expression(text)?) };
     let mut places = PlaceholderFiller { values, sees_table: false, is_refused: false };
     places.node(&mut expression);
     (!places.is_refused).then_some(expression)
 }
 
 /// Splits `(a, b) = ROW(x, y)` or `(a, b) = (SELECT x, y)` into separate assignments.
-pub(crate) fn spread(targets: &mut [Node]) {
+pub(crate) fn split_row_assignments(targets: &mut [Node]) {
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(Some(NodeEnum::MultiAssignRef(part))) = target.val.as_deref().map(|v| &v.node)
         else {
             continue;
         };
-        let Some(row) = part.source.as_deref().and_then(row_of) else { continue };
+        let Some(row) = part.source.as_deref().and_then(row_values) else { continue };
         let at = usize::try_from(part.colno).ok().and_then(|n| n.checked_sub(1));
         if let Some(value) = at.and_then(|at| row.get(at)) {
             target.val = Some(Box::new(value.clone()));
@@ -181,7 +183,7 @@ pub(crate) fn spread(targets: &mut [Node]) {
 }
 
 /// Returns the multi-column assignment `(a, b) = (SELECT …)` that `target` is part of.
-pub(crate) fn row_at(target: &Node) -> Option<&pb::MultiAssignRef> {
+pub(crate) fn multi_assignment(target: &Node) -> Option<&pb::MultiAssignRef> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     match &target.val.as_deref()?.node {
         Some(NodeEnum::MultiAssignRef(part)) => Some(part),
@@ -189,8 +191,8 @@ pub(crate) fn row_at(target: &Node) -> Option<&pb::MultiAssignRef> {
     }
 }
 
-/// The mutable version of `row_at`.
-pub(crate) fn row_at_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
+/// The mutable version of `multi_assignment`.
+pub(crate) fn multi_assignment_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
     let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
     match target.val.as_deref_mut()?.node.as_mut() {
         Some(NodeEnum::MultiAssignRef(part)) => Some(part),
@@ -200,7 +202,7 @@ pub(crate) fn row_at_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
 
 /// Replaces the subquery in the FROM clause of `outer` by `query`. Both are of the form `(SELECT
 /// …)`.
-pub(crate) fn put_behind(outer: &mut Node, query: &Node) -> Option<()> {
+pub(crate) fn replace_from_subquery(outer: &mut Node, query: &Node) -> Option<()> {
     let (Some(NodeEnum::SubLink(outer)), Some(NodeEnum::SubLink(query))) =
         (outer.node.as_mut(), &query.node)
     else {
@@ -218,7 +220,9 @@ pub(crate) fn put_behind(outer: &mut Node, query: &Node) -> Option<()> {
 
 /// Returns the alias and the VALUES list of `SELECT … FROM (VALUES …) AS v ORDER BY …`, which
 /// yields one row per list row. ORMs use this form to get inserted rows back in order.
-pub(crate) fn listed_behind(select: &pb::SelectStmt) -> Option<(&pb::Alias, &pb::SelectStmt)> {
+pub(crate) fn wrapped_values_list(
+    select: &pb::SelectStmt,
+) -> Option<(&pb::Alias, &pb::SelectStmt)> {
     let [Node { node: Some(NodeEnum::RangeSubselect(from)) }] = select.from_clause.as_slice()
     else {
         return None;
@@ -248,7 +252,7 @@ pub(crate) fn listed_behind(select: &pb::SelectStmt) -> Option<(&pb::Alias, &pb:
 }
 
 /// Returns the expressions of a query's select list and ORDER BY clause.
-pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
+pub(crate) fn output_and_sort_exprs(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
     select.target_list.iter().chain(&select.sort_clause).filter_map(|part| match &part.node {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref(),
         Some(NodeEnum::SortBy(sort)) => sort.node.as_deref(),
@@ -259,7 +263,7 @@ pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
 /// Returns true if a reference is certainly a column. A qualified name that is not in `columns` may
 /// be a function call.
 pub(crate) fn is_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
-    let name = named.fields.last().and_then(parse::string);
+    let name = named.fields.last().and_then(parse::as_string);
     name.is_some_and(|name| named.fields.len() == 1 || columns.iter().any(|c| c == name))
 }
 
@@ -268,8 +272,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_expressions_stay_out_of_the_scope_of_tables() {
-        let value = Node { node: mask::expression("ssn") };
+    fn placeholders_are_not_filled_where_a_table_is_in_scope() {
+        let value = Node { node: mask::parse_expression("ssn") };
         for (text, is_built) in [
             ("EXISTS (SELECT FROM t WHERE t.id = $1000000)", false),
             ("EXISTS (SELECT FROM t WHERE t.id = (SELECT $1000000))", false),
@@ -278,7 +282,7 @@ mod tests {
             ("EXISTS (SELECT FROM t, (SELECT $1000000 AS id) v WHERE t.id = v.id)", true),
             ("EXISTS (SELECT FROM t) AND $1000000", true),
         ] {
-            assert_eq!(filled(text, &[&value]).is_some(), is_built, "{text}");
+            assert_eq!(fill_placeholders(text, &[&value]).is_some(), is_built, "{text}");
         }
     }
 }

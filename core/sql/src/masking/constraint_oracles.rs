@@ -17,7 +17,7 @@ use crate::mask_sql::mask;
 
 /// Returns the constraints through which `facts` can probe masked columns, as
 /// `schema.relation.constraint`.
-pub(crate) fn of(
+pub(crate) fn probed_constraints(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -29,7 +29,7 @@ pub(crate) fn of(
     for write in &facts.writes {
         let Some(relation) = catalog.relation_by_oid(write.oid) else { continue };
         for key in catalog.constraints(relation.oid) {
-            if asks(catalog, masks, facts, write, key) {
+            if write_probes_constraint(catalog, masks, facts, write, key) {
                 let owner = catalog.relation_by_oid(key.relation).unwrap_or(relation);
                 found.insert(format!("{}.{}.{}", owner.schema, owner.name, key.name));
             }
@@ -40,7 +40,11 @@ pub(crate) fn of(
 
 /// Returns true if `facts` remove values from a unique constraint on masked columns. Each may be a
 /// recent guess, whose successful insertion revealed that the value did not exist.
-pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+pub(crate) fn frees_masked_keys(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
     let deletes = facts.kinds.contains(&Kind::Delete);
     let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
     let answers = |kind| {
@@ -55,7 +59,7 @@ pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFac
         && !masks.is_empty()
         && facts.writes.iter().any(|write| {
             catalog.constraints(write.oid).any(|key| {
-                let own = names(catalog, key.relation, &key.columns);
+                let own = column_names(catalog, key.relation, &key.columns);
                 key.relation == write.oid
                     && answers(key.kind)
                     && (deletes || own.iter().any(|column| write.columns.contains(*column)))
@@ -64,7 +68,7 @@ pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFac
         })
 }
 
-fn asks(
+fn write_probes_constraint(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -75,8 +79,8 @@ fn asks(
     let changes = has(&[Kind::Update, Kind::Merge]);
     let stores = changes || has(&[Kind::Insert, Kind::CopyIn]);
     let owns = key.relation == write.oid;
-    let (own, other) = (names(catalog, key.relation, &key.columns), || {
-        names(catalog, key.referenced, &key.referenced_columns)
+    let (own, other) = (column_names(catalog, key.relation, &key.columns), || {
+        column_names(catalog, key.referenced, &key.referenced_columns)
     });
     let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
     match key.kind {
@@ -103,14 +107,14 @@ fn asks(
     }
 }
 
-fn names<'a>(catalog: &'a Catalog, relation: u32, numbers: &[i16]) -> Vec<&'a str> {
+fn column_names<'a>(catalog: &'a Catalog, relation: u32, numbers: &[i16]) -> Vec<&'a str> {
     let columns = catalog.relation_by_oid(relation).map_or(&[][..], |r| r.columns.as_slice());
     columns.iter().filter(|c| numbers.contains(&c.number)).map(|c| c.name.as_str()).collect()
 }
 
 fn any_masked(catalog: &Catalog, masks: &ColumnMasks, relation: u32, columns: &[&str]) -> bool {
     let masked = |relation: &Relation| {
-        let masked = mask::of(catalog.into(), masks, relation, false);
+        let masked = mask::for_relation(catalog.into(), masks, relation, false);
         columns.iter().any(|c| masked.contains_key(*c))
     };
     catalog.relation_by_oid(relation).is_some_and(masked)

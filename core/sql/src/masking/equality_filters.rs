@@ -10,8 +10,8 @@ use writ_model::{ColumnRef, Relation};
 
 use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::mask_sql::{mask, mask_expressions};
-use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, family};
-use crate::syntax_tree::nodes::is_fixed;
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, inheritance_family};
+use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 
 /// The longest list of `IN (…)` that is matched.
@@ -74,20 +74,20 @@ struct EqualityFilter {
 
 impl MaskRewriter<'_> {
     /// Moves the permitted equality filters from `condition` into the subselects of `from`.
-    pub(crate) fn match_filters(
+    pub(crate) fn push_down_filters(
         &self,
         condition: &mut Option<Box<Node>>,
         from: &mut [Node],
         resolver: &NameResolver<'_>,
     ) {
-        self.matching(
+        self.take_equality_filters(
             condition,
             |matched| {
                 let mut places =
-                    from.iter_mut().filter_map(|item| subselect_of(item, &matched.alias));
+                    from.iter_mut().filter_map(|item| find_subselect(item, &matched.alias));
                 match (places.next(), places.next()) {
                     (Some(place), None) => {
-                        add(place, matched.condition);
+                        add_where_condition(place, matched.condition);
                         true
                     }
                     _ => false,
@@ -98,15 +98,15 @@ impl MaskRewriter<'_> {
     }
 
     /// Removes the permitted equality filters on a write's target from `condition`. The caller must
-    /// restore them with [`put_back`].
-    pub(crate) fn match_target(
+    /// restore them with [`restore_filters`].
+    pub(crate) fn take_target_filters(
         &self,
         condition: &mut Option<Box<Node>>,
         target: &RangeEntry,
         resolver: &NameResolver<'_>,
     ) -> Vec<Node> {
         let mut taken = Vec::new();
-        self.matching(
+        self.take_equality_filters(
             condition,
             |matched| {
                 let own = matched.alias == target.alias;
@@ -122,7 +122,7 @@ impl MaskRewriter<'_> {
 
     /// Passes each permitted equality filter in `condition` to `take`, and removes those that it
     /// accepts.
-    fn matching(
+    fn take_equality_filters(
         &self,
         condition: &mut Option<Box<Node>>,
         mut take: impl FnMut(EqualityFilter) -> bool,
@@ -132,12 +132,16 @@ impl MaskRewriter<'_> {
             return;
         }
         let Some(whole) = condition.take() else { return };
-        let mut parts = parts_of(*whole);
-        parts.retain(|part| !self.matched(part, resolver).is_some_and(&mut take));
-        *condition = together(parts);
+        let mut parts = split_conjuncts(*whole);
+        parts.retain(|part| !self.as_equality_filter(part, resolver).is_some_and(&mut take));
+        *condition = join_with_and(parts);
     }
 
-    fn matched(&self, part: &Node, resolver: &NameResolver<'_>) -> Option<EqualityFilter> {
+    fn as_equality_filter(
+        &self,
+        part: &Node,
+        resolver: &NameResolver<'_>,
+    ) -> Option<EqualityFilter> {
         use pb::AExprKind as K;
         let Some(NodeEnum::AExpr(compared)) = &part.node else { return None };
         let names = parse::strings(&compared.name);
@@ -148,27 +152,29 @@ impl MaskRewriter<'_> {
             return None;
         }
         let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
-        let turned = compared.kind() == K::AexprOp && is_fixed(left);
+        let turned = compared.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if turned { (right, left) } else { (left, right) };
-        let (entry, name, comparable) = self.matchable(column, resolver)?;
+        let (entry, name, comparable) = self.matchable_column(column, resolver)?;
         let alias = entry.alias.clone();
         // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
         let equal = |value: &Node| {
-            let one = comparable.fits(value).then(|| cast(value, comparable.as_type))?;
-            Some(comparison(K::AexprOp, qualifier, &name, one))
+            let one = comparable
+                .can_hold_value(value)
+                .then(|| cast_to_builtin(value, comparable.as_type))?;
+            Some(build_equality(K::AexprOp, qualifier, &name, one))
         };
         let condition = match (compared.kind(), &value.node) {
             (K::AexprOp, _) => equal(value)?,
             // An array parameter could hold every possible value, which would amount to a range
             // query.
-            (K::AexprOpAny, _) if listed(value)? <= VALUES_MAX => {
-                let all = cast(value, &format!("{}[]", comparable.as_type));
-                comparison(K::AexprOpAny, qualifier, &name, all)
+            (K::AexprOpAny, _) if max_array_elements(value)? <= VALUES_MAX => {
+                let all = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
+                build_equality(K::AexprOpAny, qualifier, &name, all)
             }
             (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= VALUES_MAX => {
                 let each: Option<Vec<Node>> = list.items.iter().map(equal).collect();
-                joined(pb::BoolExprType::OrExpr, each?)?
+                join_conditions(pb::BoolExprType::OrExpr, each?)?
             }
             _ => return None,
         };
@@ -177,18 +183,19 @@ impl MaskRewriter<'_> {
 
     /// Returns the entry of this level and the real column that `node` refers to, if that column is
     /// masked and may be matched.
-    fn matchable<'r>(
+    fn matchable_column<'r>(
         &self,
         node: &Node,
         resolver: &'r NameResolver<'_>,
     ) -> Option<(&'r RangeEntry, String, &'static ComparableType)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
-        let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
+        let fields: Option<Vec<&str>> = column.fields.iter().map(parse::as_string).collect();
         let entries = &resolver.levels.last()?.entries;
         let (entry, name) = match fields?[..] {
             [name] => {
-                let mut hits =
-                    entries.iter().filter(|e| e.unqualified && e.hit(name) != ColumnLookup::None);
+                let mut hits = entries
+                    .iter()
+                    .filter(|e| e.unqualified && e.look_up_column(name) != ColumnLookup::None);
                 let only = hits.next()?;
                 hits.next().is_none().then_some((only, name))?
             }
@@ -199,17 +206,17 @@ impl MaskRewriter<'_> {
             }
             _ => return None,
         };
-        let ColumnLookup::Column(real) = entry.hit(name) else { return None };
+        let ColumnLookup::Column(real) = entry.look_up_column(name) else { return None };
         if !entry.replaced && !entry.target {
             return None;
         }
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
         let comparable = comparable_type(&relation.column(&real)?.type_name)?;
-        self.may_match(relation, &real, *only, resolver).then_some((entry, real, comparable))
+        self.has_match_right(relation, &real, *only, resolver).then_some((entry, real, comparable))
     }
 
-    fn may_match(
+    fn has_match_right(
         &self,
         relation: &Relation,
         column: &str,
@@ -229,24 +236,24 @@ impl MaskRewriter<'_> {
             !masked || masks.may_match(&reference)
         };
         relation.definition.is_none()
-            && mask::of(resolver.catalog, masks, relation, only).contains_key(column)
-            && family(resolver.catalog, relation, only).iter().all(sanctioned)
+            && mask::for_relation(resolver.catalog, masks, relation, only).contains_key(column)
+            && inheritance_family(resolver.catalog, relation, only).iter().all(sanctioned)
     }
 }
 
-/// Restores the conditions that `match_target` removed.
-pub(crate) fn put_back(condition: &mut Option<Box<Node>>, taken: Vec<Node>) {
+/// Restores the conditions that `take_target_filters` removed.
+pub(crate) fn restore_filters(condition: &mut Option<Box<Node>>, taken: Vec<Node>) {
     if taken.is_empty() {
         return;
     }
-    let mut parts = condition.take().map_or(Vec::new(), |whole| parts_of(*whole));
+    let mut parts = condition.take().map_or(Vec::new(), |whole| split_conjuncts(*whole));
     parts.extend(taken);
-    *condition = together(parts);
+    *condition = join_with_and(parts);
 }
 
 /// Returns true if `value` is a constant or a parameter, and `=` compares it with a column of
 /// `type_name` using that type's built-in equality.
-pub(crate) fn is_exact(type_name: &str, value: &Node) -> bool {
+pub(crate) fn is_exact_operand(type_name: &str, value: &Node) -> bool {
     use pb::a_const::Val;
     // The grammar parses an integer beyond 32 bits as a float, but PostgreSQL treats it as an
     // integer.
@@ -259,12 +266,13 @@ pub(crate) fn is_exact(type_name: &str, value: &Node) -> bool {
         },
         _ => false,
     };
-    is_fixed(value)
-        && comparable_type(type_name).is_some_and(|comparable| is_whole || comparable.fits(value))
+    is_const_or_param(value)
+        && comparable_type(type_name)
+            .is_some_and(|comparable| is_whole || comparable.can_hold_value(value))
 }
 
 /// Returns true if a cast to the built-in type `to` preserves every value of `type_name`.
-pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
+pub(crate) fn is_lossless_cast(type_name: &str, to: &pb::TypeName) -> bool {
     let names = parse::strings(&to.names);
     let is_whole = to.typmods.is_empty() && to.array_bounds.is_empty();
     let name = match names.as_slice() {
@@ -279,7 +287,7 @@ pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
 
 impl ComparableType {
     /// Returns true if `value` can be cast to this type without changing it.
-    fn fits(&self, value: &Node) -> bool {
+    fn can_hold_value(&self, value: &Node) -> bool {
         use pb::a_const::Val;
         match &value.node {
             Some(NodeEnum::ParamRef(_)) => true,
@@ -298,7 +306,7 @@ impl ComparableType {
                 let scalar = cast.type_name.as_ref().is_some_and(|t| t.array_bounds.is_empty());
                 scalar
                     && server.is_some_and(|name| self.casts.contains(&name.as_str()))
-                    && cast.arg.as_deref().is_some_and(|arg| self.fits(arg))
+                    && cast.arg.as_deref().is_some_and(|arg| self.can_hold_value(arg))
             }
             _ => false,
         }
@@ -306,19 +314,19 @@ impl ComparableType {
 }
 
 /// Returns an upper bound on the number of elements in an array literal.
-fn listed(value: &Node) -> Option<usize> {
-    parse::constant(value).map(|text| text.matches(',').count() + 1)
+fn max_array_elements(value: &Node) -> Option<usize> {
+    parse::string_constant(value).map(|text| text.matches(',').count() + 1)
 }
 
 /// Casts `value` to a built-in type.
-fn cast(value: &Node, type_name: &str) -> Node {
+fn cast_to_builtin(value: &Node, type_name: &str) -> Node {
     let (element, array) = match type_name.strip_suffix("[]") {
         Some(element) => (element, true),
         None => (type_name, false),
     };
     let unbounded = Node { node: Some(NodeEnum::Integer(pb::Integer { ival: -1 })) };
     let type_name = pb::TypeName {
-        names: vec![text("pg_catalog"), text(element)],
+        names: vec![string_node("pg_catalog"), string_node(element)],
         typemod: -1,
         array_bounds: if array { vec![unbounded] } else { Vec::new() },
         ..pb::TypeName::default()
@@ -328,25 +336,25 @@ fn cast(value: &Node, type_name: &str) -> Node {
     Node { node: Some(NodeEnum::TypeCast(Box::new(cast))) }
 }
 
-fn text(text: &str) -> Node {
+fn string_node(text: &str) -> Node {
     Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) }
 }
 
 /// Returns the conjuncts of a condition.
-fn parts_of(condition: Node) -> Vec<Node> {
+fn split_conjuncts(condition: Node) -> Vec<Node> {
     match condition.node {
         Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
-            all.args.into_iter().flat_map(parts_of).collect()
+            all.args.into_iter().flat_map(split_conjuncts).collect()
         }
         _ => vec![condition],
     }
 }
 
-fn together(parts: Vec<Node>) -> Option<Box<Node>> {
-    joined(pb::BoolExprType::AndExpr, parts).map(Box::new)
+fn join_with_and(parts: Vec<Node>) -> Option<Box<Node>> {
+    join_conditions(pb::BoolExprType::AndExpr, parts).map(Box::new)
 }
 
-fn joined(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> {
+fn join_conditions(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> {
     if parts.len() < 2 {
         return parts.pop();
     }
@@ -354,12 +362,12 @@ fn joined(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> {
     Some(Node { node: Some(NodeEnum::BoolExpr(Box::new(all))) })
 }
 
-fn comparison(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, value: Node) -> Node {
-    let fields = qualifier.into_iter().chain([column]).map(text).collect();
+fn build_equality(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, value: Node) -> Node {
+    let fields = qualifier.into_iter().chain([column]).map(string_node).collect();
     let column = NodeEnum::ColumnRef(pb::ColumnRef { fields, location: 0 });
     let compared = pb::AExpr {
         kind: kind.into(),
-        name: vec![text("pg_catalog"), text("=")],
+        name: vec![string_node("pg_catalog"), string_node("=")],
         lexpr: Some(Box::new(Node { node: Some(column) })),
         rexpr: Some(Box::new(value)),
         ..pb::AExpr::default()
@@ -367,14 +375,14 @@ fn comparison(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, value:
     Node { node: Some(NodeEnum::AExpr(Box::new(compared))) }
 }
 
-fn add(query: &mut pb::SelectStmt, condition: Node) {
+fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {
     let before = query.where_clause.take().map(|c| *c);
-    query.where_clause = together(before.into_iter().chain([condition]).collect());
+    query.where_clause = join_with_and(before.into_iter().chain([condition]).collect());
 }
 
 /// Returns the query of the subselect called `alias`, unless it is on the nullable side of an outer
 /// join.
-fn subselect_of<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::SelectStmt> {
+fn find_subselect<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::SelectStmt> {
     match item.node.as_mut()? {
         NodeEnum::RangeSubselect(found) => {
             if found.alias.as_ref().is_none_or(|a| a.aliasname != alias) {
@@ -394,8 +402,8 @@ fn subselect_of<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::Selec
             };
             let left = join.larg.as_deref_mut().filter(|_| left);
             let right = join.rarg.as_deref_mut().filter(|_| right);
-            left.and_then(|side| subselect_of(side, alias))
-                .or_else(|| right.and_then(|side| subselect_of(side, alias)))
+            left.and_then(|side| find_subselect(side, alias))
+                .or_else(|| right.and_then(|side| find_subselect(side, alias)))
         }
         _ => None,
     }

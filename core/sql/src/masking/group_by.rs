@@ -12,9 +12,9 @@ use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{Column, Relation, RelationKind};
 
 use crate::analyzer::{FactCollector, MaskRewriter, NameResolver};
-use crate::mask_sql::mask::{self, quoted};
+use crate::mask_sql::mask::{self, quote_ident};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
-use crate::syntax_tree::nodes::{clauses, is_one};
+use crate::syntax_tree::nodes::{is_single_value, visit_clauses};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
@@ -24,7 +24,7 @@ const UNGROUPABLE: [&str; 10] =
 
 impl MaskRewriter<'_> {
     /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
-    pub(crate) fn group_dependents(
+    pub(crate) fn group_dependent_columns(
         &mut self,
         select: &mut pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
@@ -36,30 +36,35 @@ impl MaskRewriter<'_> {
         let Some(level) = resolver.levels.last().cloned() else { return };
         let mut looked_through = 0;
         for entry in level.entries.iter().filter(|e| e.replaced) {
-            let lists = select.group_clause.len() * (entry.cost() + select.target_list.len() / 8);
-            if !resolver.spend(lists + std::mem::take(&mut looked_through), collector, self) {
+            let lists =
+                select.group_clause.len() * (entry.lookup_cost() + select.target_list.len() / 8);
+            if !resolver.charge_budget(lists + std::mem::take(&mut looked_through), collector, self)
+            {
                 return;
             }
-            let Some(relation) = resolver.keyed(entry) else { continue };
-            let items = select.group_clause.iter().flat_map(listed);
+            let Some(relation) = resolver.entry_table(entry) else { continue };
+            let items = select.group_clause.iter().flat_map(item_expressions);
             let grouped: BTreeSet<String> = items
-                .filter_map(|item| real(entry, grouped_by(item, select, &level.entries)?))
+                .filter_map(|item| {
+                    referenced_column(entry, grouped_expression(item, select, &level.entries)?)
+                })
                 .collect();
             // A column inside a grouping set has to stay NULL in the rows of the other sets.
             let is_own = |item: &Node| {
-                grouped_by(item, select, &level.entries).is_some_and(|by| real(entry, by).is_some())
+                grouped_expression(item, select, &level.entries)
+                    .is_some_and(|by| referenced_column(entry, by).is_some())
             };
-            let in_sets = select.group_clause.iter().any(|item| is_in_set(item, &is_own));
-            if in_sets || !self.has_key_in(entry, relation, &grouped, resolver) {
+            let in_sets = select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_own));
+            if in_sets || !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
                 continue;
             }
             let mut used =
                 UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
-            used.all_of(select);
-            looked_through = used.nodes * entry.cost();
+            used.visit_output_clauses(select);
+            looked_through = used.nodes * entry.lookup_cost();
             if used.whole_row && relation.columns.iter().all(is_groupable) {
                 used.columns.extend(relation.columns.iter().map(|column| column.name.clone()));
-                let node = mask::expression(&format!("{}.*", quoted(&entry.alias)));
+                let node = mask::parse_expression(&format!("{}.*", quote_ident(&entry.alias)));
                 select.group_clause.push(Node { node });
             }
             for (at, column) in relation.columns.iter().enumerate() {
@@ -68,19 +73,19 @@ impl MaskRewriter<'_> {
                 }
                 let shown = entry.renames.get(at).unwrap_or(&column.name);
                 if is_groupable(column) {
-                    select.group_clause.push(reference(&entry.alias, shown));
+                    select.group_clause.push(column_ref_node(&entry.alias, shown));
                 } else {
                     aggregate_outputs(&mut select.target_list, entry, column, shown);
                 }
             }
-            let places = entry.places.iter().filter(|place| used.columns.contains(**place));
-            select.group_clause.extend(places.map(|place| reference(&entry.alias, place)));
+            let places = entry.system_columns.iter().filter(|place| used.columns.contains(**place));
+            select.group_clause.extend(places.map(|place| column_ref_node(&entry.alias, place)));
         }
     }
 
     /// Returns true if `grouped` contains the whole unmasked primary key, and the entry includes no
     /// rows of inheritance children.
-    fn has_key_in(
+    fn groups_by_primary_key(
         &self,
         entry: &RangeEntry,
         relation: &Relation,
@@ -93,7 +98,7 @@ impl MaskRewriter<'_> {
         if !only && !partitioned && !resolver.catalog.children(relation.oid).is_empty() {
             return false;
         }
-        let masked = mask::of(resolver.catalog, masks, relation, only);
+        let masked = mask::for_relation(resolver.catalog, masks, relation, only);
         let holds = |number: &i16| {
             let column = relation.columns.iter().find(|c| c.number == *number);
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
@@ -109,14 +114,14 @@ impl MaskRewriter<'_> {
 
 impl NameResolver<'_> {
     /// Returns the table that an entry refers to, if it is a table.
-    fn keyed(&self, entry: &RangeEntry) -> Option<&Relation> {
+    fn entry_table(&self, entry: &RangeEntry) -> Option<&Relation> {
         let RangeSource::Relation { schema, name, .. } = &entry.source else { return None };
         self.catalog.relation(schema, name).filter(|found| found.definition.is_none())
     }
 }
 
 /// Returns the expressions of a GROUP BY item: `GROUP BY (a, b)` means `GROUP BY a, b`.
-fn listed(item: &Node) -> &[Node] {
+fn item_expressions(item: &Node) -> &[Node] {
     match &item.node {
         Some(NodeEnum::RowExpr(row))
             if row.row_format() == pb::CoercionForm::CoerceImplicitCast =>
@@ -128,13 +133,16 @@ fn listed(item: &Node) -> &[Node] {
 }
 
 /// Returns whether `item` is a grouping set with an expression that is `wanted`.
-fn is_in_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
+fn is_in_grouping_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
     let Some(NodeEnum::GroupingSet(set)) = &item.node else { return false };
-    set.content.iter().flat_map(listed).any(|inner| wanted(inner) || is_in_set(inner, wanted))
+    set.content
+        .iter()
+        .flat_map(item_expressions)
+        .any(|inner| wanted(inner) || is_in_grouping_set(inner, wanted))
 }
 
 /// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
-fn grouped_by<'n>(
+fn grouped_expression<'n>(
     item: &'n Node,
     select: &'n pb::SelectStmt,
     entries: &[Rc<RangeEntry>],
@@ -146,12 +154,15 @@ fn grouped_by<'n>(
     match &item.node {
         Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
             // A star has an unknown number of columns.
-            let mut single = outputs.map(|(_, value)| value).take_while(|value| is_one(value));
+            let mut single =
+                outputs.map(|(_, value)| value).take_while(|value| is_single_value(value));
             single.nth(usize::try_from(n.ival).ok()?.checked_sub(1)?)
         }
         Some(NodeEnum::ColumnRef(column)) => match parse::strings(&column.fields).as_slice() {
             // An input column takes precedence over an output column of the same name.
-            [name] if entries.iter().all(|entry| entry.hit(name) == ColumnLookup::None) => {
+            [name]
+                if entries.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None) =>
+            {
                 outputs.find(|(alias, _)| *alias == name).map(|(_, value)| value)
             }
             _ => Some(item),
@@ -162,15 +173,15 @@ fn grouped_by<'n>(
 
 /// Returns the column of `entry` that `node` names. If another entry of the same query has an unqualified name too, the two are
 /// joined on it, or PostgreSQL reports the ambiguity.
-fn real(entry: &RangeEntry, node: &Node) -> Option<String> {
+fn referenced_column(entry: &RangeEntry, node: &Node) -> Option<String> {
     let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
-    let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
+    let fields: Option<Vec<&str>> = column.fields.iter().map(parse::as_string).collect();
     let name = match fields?[..] {
         [name] => name,
         [.., table, name] if table == entry.alias => name,
         _ => return None,
     };
-    match entry.hit(name) {
+    match entry.look_up_column(name) {
         ColumnLookup::Column(real) | ColumnLookup::System(real) => Some(real),
         _ => None,
     }
@@ -178,15 +189,15 @@ fn real(entry: &RangeEntry, node: &Node) -> Option<String> {
 
 /// Takes a column that cannot be grouped from any row of its group, where the select list shows it or applies operators to it.
 fn aggregate_outputs(targets: &mut [Node], entry: &RangeEntry, column: &Column, shown: &str) {
-    let source = format!("{}.{}", quoted(&entry.alias), quoted(shown));
-    let first = mask::expression(&format!("(pg_catalog.array_agg({source}))[1]"));
+    let source = format!("{}.{}", quote_ident(&entry.alias), quote_ident(shown));
+    let first = mask::parse_expression(&format!("(pg_catalog.array_agg({source}))[1]"));
     let Some(first) = first.filter(|_| !column.type_name.ends_with(']')) else { return };
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
         let mut keeps_name = true;
         while let Some(operand) = operands.pop() {
-            if real(entry, operand).as_ref() == Some(&column.name) {
+            if referenced_column(entry, operand).as_ref() == Some(&column.name) {
                 operand.node = Some(first.clone());
                 if keeps_name && target.name.is_empty() {
                     shown.clone_into(&mut target.name);
@@ -211,7 +222,7 @@ fn is_groupable(column: &Column) -> bool {
     !UNGROUPABLE.contains(&element)
 }
 
-fn reference(alias: &str, column: &str) -> Node {
+fn column_ref_node(alias: &str, column: &str) -> Node {
     let fields = [alias, column]
         .map(|text| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) });
     Node { node: Some(NodeEnum::ColumnRef(pb::ColumnRef { fields: fields.into(), location: 0 })) }
@@ -228,7 +239,7 @@ struct UsedColumnFinder<'a> {
 }
 
 impl UsedColumnFinder<'_> {
-    fn all_of(&mut self, select: &pb::SelectStmt) {
+    fn visit_output_clauses(&mut self, select: &pb::SelectStmt) {
         select.target_list.clone().children(self);
         select.having_clause.clone().children(self);
         select.sort_clause.clone().children(self);
@@ -236,14 +247,14 @@ impl UsedColumnFinder<'_> {
         select.window_clause.clone().children(self);
     }
 
-    fn note(&mut self, column: &Node) {
-        if let Some(real) = real(self.entry, column) {
+    fn record_column_use(&mut self, column: &Node) {
+        if let Some(real) = referenced_column(self.entry, column) {
             self.columns.insert(real);
             return;
         }
         let Some(NodeEnum::ColumnRef(column)) = &column.node else { return };
         let names = parse::strings(&column.fields);
-        let star = column.fields.last().is_some_and(|field| parse::string(field).is_none());
+        let star = column.fields.last().is_some_and(|field| parse::as_string(field).is_none());
         self.whole_row |= !star && names == [self.entry.alias.as_str()];
         let here = match names.as_slice() {
             [_] => true,
@@ -262,10 +273,10 @@ impl Visitor for UsedColumnFinder<'_> {
     fn node(&mut self, node: &mut Node) {
         self.nodes += 1;
         if let Some(NodeEnum::FuncCall(call)) = &node.node {
-            self.whole_row |= !call.args.iter().all(is_one);
+            self.whole_row |= !call.args.iter().all(is_single_value);
         }
         match node.node.as_mut() {
-            Some(NodeEnum::ColumnRef(_)) => self.note(node),
+            Some(NodeEnum::ColumnRef(_)) => self.record_column_use(node),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
                 // The analyser reports unknown nodes as opaque. Here they are just not columns.
@@ -279,6 +290,6 @@ impl Visitor for UsedColumnFinder<'_> {
 
     /// Visits a subquery, which can refer to the columns of the outer query.
     fn select(&mut self, select: &mut pb::SelectStmt) {
-        clauses(select, self);
+        visit_clauses(select, self);
     }
 }

@@ -17,25 +17,26 @@ impl NameResolver<'_> {
     /// The view is readable only if every column that derives from a masked column is masked
     /// itself, and its set of rows does not depend on masked columns. Anything unknown causes a
     /// refusal (E2).
-    pub(crate) fn closed_store(
+    pub(crate) fn must_refuse_matview(
         &self,
         view: &Relation,
         masks: &ColumnMasks,
         code: &CodeTracker,
     ) -> bool {
-        let facts = self.facts_below(view, code);
+        let facts = self.view_definition_facts(view, code);
         let definition = view.definition.as_deref();
-        let lineage = definition
-            .and_then(|d| lineage::of_definition(d, self.catalog.base(), ViewExpansion::All));
+        let lineage = definition.and_then(|d| {
+            lineage::trace_view_definition(d, self.catalog.base(), ViewExpansion::All)
+        });
         let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
             return true;
         };
-        let own = mask::of(self.catalog, masks, view, false);
+        let own = mask::for_relation(self.catalog, masks, view, false);
         let is_masked = |source: &SourceColumn| {
             let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
                 return true;
             };
-            let masked = mask::of(self.catalog, masks, relation, false);
+            let masked = mask::for_relation(self.catalog, masks, relation, false);
             relation
                 .columns
                 .iter()
@@ -74,7 +75,7 @@ impl NameResolver<'_> {
 
     /// Returns the further relations that function bodies may have read when a materialized view
     /// was refreshed. The search path of that refresh is unknown.
-    pub(crate) fn read_when_filled(&self, facts: &StatementFacts) -> Vec<RelationUse> {
+    pub(crate) fn possible_refresh_reads(&self, facts: &StatementFacts) -> Vec<RelationUse> {
         let runs_text = |name: &String| {
             let mut named = self.catalog.functions_named(name.rsplit('.').next().unwrap_or(name));
             named.any(|f| f.oid >= FIRST_USER_OID && !self.has_fixed_names(f.oid))
@@ -83,7 +84,7 @@ impl NameResolver<'_> {
             true => facts
                 .reads
                 .iter()
-                .flat_map(|read| read_elsewhere(self.catalog.base(), read))
+                .flat_map(|read| reads_in_other_schemas(self.catalog.base(), read))
                 .collect(),
             false => Vec::new(),
         }
@@ -92,7 +93,7 @@ impl NameResolver<'_> {
 
 /// Returns the reads that result if the relation's name resolves to another schema. A whole-row
 /// reference has other columns there, and a name from an outer scope may match one of them.
-fn read_elsewhere(catalog: &Catalog, read: &RelationUse) -> Vec<RelationUse> {
+fn reads_in_other_schemas(catalog: &Catalog, read: &RelationUse) -> Vec<RelationUse> {
     let here = catalog.relation_by_oid(read.oid);
     let is_here = |name: &str| here.is_some_and(|here| here.column(name).is_some());
     let used = |other: &Relation| {

@@ -25,13 +25,13 @@ use crate::syntax_tree::parse;
 const SUPPRESSING: &str = "suppress_redundant_updates_trigger";
 
 impl FactCollector {
-    fn compares(
+    fn record_compared_columns(
         &mut self,
         relation: &Relation,
         columns: impl IntoIterator<Item = String>,
         clause: &ClauseContext,
     ) {
-        if clause.planning {
+        if clause.is_plan_only {
             return;
         }
         self.facts.compares.insert(RelationUse {
@@ -44,7 +44,7 @@ impl FactCollector {
     }
 
     /// Records the row order that a new index exposes.
-    pub(crate) fn index_order(
+    pub(crate) fn record_index_order(
         &mut self,
         relation: &Relation,
         index: &pb::IndexStmt,
@@ -57,13 +57,13 @@ impl FactCollector {
         let params = index.index_params.iter().chain(&index.index_including_params);
         let columns: BTreeSet<String> = params.map(column).collect();
         if columns.len() > 1 || index.where_clause.is_some() {
-            self.compares(relation, columns, clause);
+            self.record_compared_columns(relation, columns, clause);
         }
     }
 
     /// Records the row order that CLUSTER exposes: by the primary key if that index is named,
     /// otherwise by any column.
-    pub(crate) fn cluster_order(
+    pub(crate) fn record_cluster_order(
         &mut self,
         relation: &Relation,
         index: &str,
@@ -78,11 +78,11 @@ impl FactCollector {
         });
         let by = |number: i16| primary.is_none_or(|key| key.columns.contains(&number));
         let columns = relation.columns.iter().filter(|c| by(c.number)).map(|c| c.name.clone());
-        self.compares(relation, columns, clause);
+        self.record_compared_columns(relation, columns, clause);
     }
 
     /// Records that the rows of any relation may be reordered.
-    pub(crate) fn any_order(&mut self) {
+    pub(crate) fn record_global_reorder(&mut self) {
         let any = RelationUse {
             oid: 0,
             schema: String::new(),
@@ -94,7 +94,7 @@ impl FactCollector {
     }
 
     /// Records a new trigger that calls a built-in function.
-    pub(crate) fn trigger_compares(
+    pub(crate) fn record_builtin_trigger(
         &mut self,
         relation: &pb::RangeVar,
         function: &[Node],
@@ -109,14 +109,14 @@ impl FactCollector {
         if last != SUPPRESSING && own.next().is_none() {
             return;
         }
-        if let Some(found) = self.mention_one(relation, resolver, script, clause) {
-            self.compares(&found, all_columns(Some(&found)), clause);
+        if let Some(found) = self.record_relation_use(relation, resolver, script, clause) {
+            self.record_compared_columns(&found, all_columns(Some(&found)), clause);
         }
     }
 }
 
 /// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows whether they matched.
-pub(crate) fn note_refresh(
+pub(crate) fn record_refresh_filters(
     collector: &mut FactCollector,
     view: &Relation,
     resolver: &NameResolver<'_>,
@@ -124,9 +124,15 @@ pub(crate) fn note_refresh(
 ) {
     let catalog = resolver.catalog.base();
     let traced = || {
-        lineage::of_definition(view.definition.as_deref()?, catalog, lineage::ViewExpansion::All)
+        lineage::trace_view_definition(
+            view.definition.as_deref()?,
+            catalog,
+            lineage::ViewExpansion::All,
+        )
     };
-    let Ok(Some((_, below))) = parse::on_large_stack(traced) else { return collector.any_order() };
+    let Ok(Some((_, below))) = parse::on_large_stack(traced) else {
+        return collector.record_global_reorder();
+    };
     for (_, source) in below
         .uses
         .iter()
@@ -134,21 +140,21 @@ pub(crate) fn note_refresh(
     {
         if let Some(relation) = catalog.relation_by_oid(source.relation) {
             let columns = relation.columns.iter().filter(|it| it.number == source.column);
-            collector.compares(relation, columns.map(|it| it.name.clone()), clause);
+            collector.record_compared_columns(relation, columns.map(|it| it.name.clone()), clause);
         }
     }
 }
 
 /// Returns a reason for each relation in which the statement would reveal how masked values
 /// compare.
-pub(crate) fn of(
+pub(crate) fn find_leaks(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> BTreeSet<OpaqueReason> {
     let masked = |told: &&RelationUse| match catalog.relation_by_oid(told.oid) {
         Some(relation) => {
-            let masked = mask::of(catalog.into(), masks, relation, false);
+            let masked = mask::for_relation(catalog.into(), masks, relation, false);
             told.columns.iter().any(|column| masked.contains_key(column))
         }
         // Any relation, or one that the snapshot does not have.
@@ -163,7 +169,7 @@ pub(crate) fn of(
 
 /// Returns the triggers that reveal whether a masked column already had the assigned value. They
 /// exclude unchanged rows from the row count.
-pub(crate) fn suppressed(
+pub(crate) fn update_suppress_triggers(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -178,7 +184,7 @@ pub(crate) fn suppressed(
             let function = catalog.function_by_oid(hook.function);
             hook.event == HookEvent::Trigger && function.is_some_and(|f| f.name == SUPPRESSING)
         });
-        let masked = mask::of(catalog.into(), masks, relation, false);
+        let masked = mask::for_relation(catalog.into(), masks, relation, false);
         suppresses && write.columns.iter().any(|column| masked.contains_key(column))
     };
     let named = |write: &RelationUse| format!("{}.{}.{SUPPRESSING}", write.schema, write.name);

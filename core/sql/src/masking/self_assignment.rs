@@ -28,32 +28,33 @@ struct PassThroughParts<'c> {
 }
 
 impl PassThroughParts<'_> {
-    fn each(&self, node: &mut Node, take: &mut dyn FnMut(&mut Node)) {
+    fn for_each_part(&self, node: &mut Node, take: &mut dyn FnMut(&mut Node)) {
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => take(node),
             Some(NodeEnum::TypeCast(cast)) => {
                 let type_name = cast.type_name.as_ref();
-                let same = type_name
-                    .is_some_and(|to| equality_filters::holds_all(&self.column.type_name, to));
+                let same = type_name.is_some_and(|to| {
+                    equality_filters::is_lossless_cast(&self.column.type_name, to)
+                });
                 cast.arg
                     .as_deref_mut()
                     .filter(|_| same)
                     .into_iter()
-                    .for_each(|arg| self.each(arg, take));
+                    .for_each(|arg| self.for_each_part(arg, take));
             }
             Some(NodeEnum::CollateClause(collated)) => {
-                collated.arg.iter_mut().for_each(|arg| self.each(arg, take));
+                collated.arg.iter_mut().for_each(|arg| self.for_each_part(arg, take));
             }
             Some(NodeEnum::CoalesceExpr(first)) => {
                 // Every argument but the last is tested for NULL.
                 let skipped = if self.shows_null { 0 } else { first.args.len().saturating_sub(1) };
-                first.args.iter_mut().skip(skipped).for_each(|arg| self.each(arg, take));
+                first.args.iter_mut().skip(skipped).for_each(|arg| self.for_each_part(arg, take));
             }
             Some(NodeEnum::CaseExpr(case)) => {
-                case.defresult.iter_mut().for_each(|result| self.each(result, take));
+                case.defresult.iter_mut().for_each(|result| self.for_each_part(result, take));
                 for when in &mut case.args {
                     if let Some(NodeEnum::CaseWhen(when)) = when.node.as_mut() {
-                        when.result.iter_mut().for_each(|result| self.each(result, take));
+                        when.result.iter_mut().for_each(|result| self.for_each_part(result, take));
                     }
                 }
             }
@@ -65,16 +66,16 @@ impl PassThroughParts<'_> {
 impl DmlAnalyzer<'_, '_> {
     /// Analyses the SET list of a write, and protects its masked columns from write-back. `with` is the
     /// write's WITH clause.
-    pub(crate) fn assignments(
+    pub(crate) fn analyze_set_list(
         &mut self,
         targets: &mut Vec<Node>,
         (relation, entry): (Option<&Relation>, &RangeEntry),
         with: &mut Option<pb::WithClause>,
     ) {
-        client_values::spread(targets);
+        client_values::split_row_assignments(targets);
         let mut aside = Vec::new();
-        self.each_own_part(targets, relation, &mut |node, column| {
-            if is_own(node, column, entry) {
+        self.for_each_pass_through(targets, relation, &mut |node, column| {
+            if is_target_column(node, column, entry) {
                 let nothing = pb::AConst { isnull: true, location: ASIDE, val: None };
                 let nothing = Node { node: Some(NodeEnum::AConst(nothing)) };
                 aside.push(std::mem::replace(node, nothing));
@@ -82,7 +83,7 @@ impl DmlAnalyzer<'_, '_> {
         });
         targets.iter_mut().for_each(|target| target.children(self.walk));
         let mut aside = aside.into_iter();
-        self.each_own_part(targets, relation, &mut |node, _| {
+        self.for_each_pass_through(targets, relation, &mut |node, _| {
             let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == ASIDE);
             if let Some(own) = is_aside.then(|| aside.next()).flatten() {
                 *node = own;
@@ -90,15 +91,15 @@ impl DmlAnalyzer<'_, '_> {
         });
         let Some(relation) = relation else { return };
         if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_restricted) {
-            return omission::omit_masks(self.walk, targets, (relation, entry), with);
+            return omission::omit_mask_assignments(self.walk, targets, (relation, entry), with);
         }
         let masked = self.masks_of_target(relation);
-        self.keep_masked(targets, (relation, entry), &masked);
+        self.guard_set_list(targets, (relation, entry), &masked);
     }
 
     /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
     /// already reveals NULLs.
-    pub(crate) fn tests_what_is_shown(&mut self, test: &pb::NullTest) -> bool {
+    pub(crate) fn is_safe_null_test(&mut self, test: &pb::NullTest) -> bool {
         let Analyzer { resolver, rewriter, .. } = self.walk;
         // A constant mask does not show NULL.
         let masks = rewriter.masks.filter(|masks| !masks.is_restricted());
@@ -111,13 +112,13 @@ impl DmlAnalyzer<'_, '_> {
         };
         let masked = self.masks_of_target(relation);
         let shown = |column: &&Column| {
-            masked.get(&column.name).is_some_and(|mask| shows_null(column, mask))
-                && is_own(tested, &column.name, target)
+            masked.get(&column.name).is_some_and(|mask| mask_reveals_null(column, mask))
+                && is_target_column(tested, &column.name, target)
         };
         relation.columns.iter().any(|column| shown(&column))
     }
 
-    fn each_own_part(
+    fn for_each_pass_through(
         &mut self,
         targets: &mut [Node],
         relation: Option<&Relation>,
@@ -128,25 +129,26 @@ impl DmlAnalyzer<'_, '_> {
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
             let Some(column) = relation.column(&target.name) else { continue };
-            let shows_null = masked.get(&target.name).is_some_and(|mask| shows_null(column, mask));
+            let shows_null =
+                masked.get(&target.name).is_some_and(|mask| mask_reveals_null(column, mask));
             if let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
             {
                 let parts = PassThroughParts { column, shows_null };
-                parts.each(value, &mut |node| take(node, &column.name));
+                parts.for_each_part(value, &mut |node| take(node, &column.name));
             }
         }
     }
 }
 
 /// Returns true if a column's mask is NULL exactly when the value is NULL.
-fn shows_null(column: &Column, mask: &ColumnMask) -> bool {
-    mask.kind != MaskKind::Null && mask_expressions::redacted(column, mask).is_some()
+fn mask_reveals_null(column: &Column, mask: &ColumnMask) -> bool {
+    mask.kind != MaskKind::Null && mask_expressions::redacted_text(column, mask).is_some()
 }
 
 /// Returns true if `value` is a reference to `column` of the write's target.
-pub(crate) fn is_own(value: &Node, column: &str, target: &RangeEntry) -> bool {
+pub(crate) fn is_target_column(value: &Node, column: &str, target: &RangeEntry) -> bool {
     let Some(NodeEnum::ColumnRef(named)) = &value.node else { return false };
-    let named: Option<Vec<&str>> = named.fields.iter().map(parse::string).collect();
+    let named: Option<Vec<&str>> = named.fields.iter().map(parse::as_string).collect();
     match named.as_deref() {
         Some([name]) => *name == column,
         Some([table, name]) => *table == target.alias && *name == column,

@@ -26,7 +26,7 @@ impl Visitor for SystemColumnFinder {
     fn node(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(column)) => {
-                let last = column.fields.last().and_then(parse::string).unwrap_or_default();
+                let last = column.fields.last().and_then(parse::as_string).unwrap_or_default();
                 let known = SHOWN.into_iter().find(|name| *name == last);
                 self.0.extend(known.filter(|name| !self.0.contains(name)));
             }
@@ -51,13 +51,13 @@ impl Visitor for SystemColumnFinder {
 }
 
 /// Returns true if a FROM item has a join that merges columns, which `*` shows only once.
-fn merges(item: &Node) -> bool {
+fn has_merged_join_columns(item: &Node) -> bool {
     match &item.node {
         Some(NodeEnum::JoinExpr(join)) => {
             let sides = [join.larg.as_deref(), join.rarg.as_deref()];
             join.is_natural
                 || !join.using_clause.is_empty()
-                || sides.into_iter().flatten().any(merges)
+                || sides.into_iter().flatten().any(has_merged_join_columns)
         }
         _ => false,
     }
@@ -66,55 +66,64 @@ fn merges(item: &Node) -> bool {
 impl DmlAnalyzer<'_, '_> {
     /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
     /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
-    pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
+    pub(crate) fn analyze_write_sources(
+        &mut self,
+        items: &mut [Node],
+        condition: Option<&mut Node>,
+    ) {
         let mut asked = SystemColumnFinder::default();
         if let Some(condition) =
             condition.filter(|_| self.walk.rewriter.masks.is_some() && !items.is_empty())
         {
             asked.node(condition);
         }
-        let around = std::mem::replace(&mut self.walk.rewriter.places, asked.0);
-        items.iter_mut().for_each(|item| self.walk.range(item));
-        self.walk.rewriter.places = around;
+        let around = std::mem::replace(&mut self.walk.rewriter.system_columns, asked.0);
+        items.iter_mut().for_each(|item| self.walk.analyze_from_item(item));
+        self.walk.rewriter.system_columns = around;
     }
 }
 
 impl MaskRewriter<'_> {
     /// Records the system columns that a query needs from the relations in its FROM clause. Returns
     /// those of the enclosing query.
-    pub(crate) fn ask_places(&mut self, select: &mut pb::SelectStmt) -> Vec<&'static str> {
+    pub(crate) fn request_system_columns(
+        &mut self,
+        select: &mut pb::SelectStmt,
+    ) -> Vec<&'static str> {
         let mut asked = SystemColumnFinder::default();
         if self.masks.is_some() && !select.from_clause.is_empty() {
             asked.select(select);
         }
-        std::mem::replace(&mut self.places, asked.0)
+        std::mem::replace(&mut self.system_columns, asked.0)
     }
 
     /// Expands each `*` that would otherwise include the added system columns.
-    pub(crate) fn write_out_stars(
+    pub(crate) fn expand_stars(
         &mut self,
         select: &mut pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
         let entries = resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
-        if entries.iter().all(|entry| entry.places.is_empty()) {
+        if entries.iter().all(|entry| entry.system_columns.is_empty()) {
             return;
         }
-        let merged = select.from_clause.iter().any(merges);
+        let merged = select.from_clause.iter().any(has_merged_join_columns);
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let covered = match star_of(&target).filter(|_| resolver.afford(collector, self)) {
+            let covered = match star_qualifier(&target)
+                .filter(|_| resolver.charge_name_lookup(collector, self))
+            {
                 None => Vec::new(),
                 Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),
                 Some(Some(alias)) => entries.iter().filter(|e| e.alias == alias).cloned().collect(),
             };
-            if covered.iter().all(|entry: &Rc<RangeEntry>| entry.places.is_empty()) {
+            if covered.iter().all(|entry: &Rc<RangeEntry>| entry.system_columns.is_empty()) {
                 list.push(target);
                 continue;
             }
-            if !resolver.spend(
-                covered.iter().map(|entry| entry.width() * WRITTEN_COLUMN_COST).sum(),
+            if !resolver.charge_budget(
+                covered.iter().map(|entry| entry.column_count() * WRITTEN_COLUMN_COST).sum(),
                 collector,
                 self,
             ) {
@@ -122,11 +131,11 @@ impl MaskRewriter<'_> {
                 continue;
             }
             let columns: Option<Vec<Vec<Node>>> =
-                covered.iter().map(|entry| columns(entry)).collect();
+                covered.iter().map(|entry| entry_output_columns(entry)).collect();
             match columns.filter(|_| !merged) {
                 Some(columns) => list.extend(columns.into_iter().flatten()),
                 None => {
-                    self.refuse("system columns cannot be combined with `*` over this join; list the columns instead");
+                    self.refuse_rewrite("system columns cannot be combined with `*` over this join; list the columns instead");
                     list.push(target);
                 }
             }
@@ -136,26 +145,26 @@ impl MaskRewriter<'_> {
 }
 
 /// Returns `Some` if an output column is `*`, with its qualifier if it has one.
-fn star_of(target: &Node) -> Option<Option<String>> {
+fn star_qualifier(target: &Node) -> Option<Option<String>> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     let Some(NodeEnum::ColumnRef(column)) = &target.val.as_deref()?.node else { return None };
     match column.fields.as_slice() {
-        [star] if parse::string(star).is_none() => Some(None),
-        [.., alias, star] if parse::string(star).is_none() => {
-            Some(parse::string(alias).map(str::to_owned))
+        [star] if parse::as_string(star).is_none() => Some(None),
+        [.., alias, star] if parse::as_string(star).is_none() => {
+            Some(parse::as_string(alias).map(str::to_owned))
         }
         _ => None,
     }
 }
 
 /// Returns all columns of an entry as output columns, or `None` if they are unknown.
-fn columns(entry: &RangeEntry) -> Option<Vec<Node>> {
+fn entry_output_columns(entry: &RangeEntry) -> Option<Vec<Node>> {
     let RangeSource::Relation { columns: Some(columns), .. } = &entry.source else { return None };
     let renamed = entry.renames.iter().chain(columns.iter().skip(entry.renames.len()));
-    Some(renamed.map(|name| output(&entry.alias, name)).collect())
+    Some(renamed.map(|name| output_column_node(&entry.alias, name)).collect())
 }
 
-fn output(alias: &str, column: &str) -> Node {
+fn output_column_node(alias: &str, column: &str) -> Node {
     let text =
         |text: &str| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) };
     let reference = pb::ColumnRef { fields: vec![text(alias), text(column)], location: 0 };

@@ -60,13 +60,13 @@ impl<'a> CatalogOverlay<'a> {
 
     /// Returns the latest definition of a relation that the query string changed. The inner `None`
     /// means that it was dropped.
-    fn changed(self, oid: u32) -> Option<Option<&'a Relation>> {
+    fn changed_definition(self, oid: u32) -> Option<Option<&'a Relation>> {
         self.changes().filter(|c| c.oid == oid).last().map(|c| c.relation.as_ref())
     }
 
     /// Records the new definition of a relation. Returns false if there are too many changes
     /// already.
-    pub(crate) fn change(self, oid: u32, relation: Option<Relation>) -> bool {
+    pub(crate) fn record_change(self, oid: u32, relation: Option<Relation>) -> bool {
         let Some(mut end) = self.changes else { return false };
         let mut count = 0;
         while let Some(change) = end.0.get() {
@@ -80,7 +80,7 @@ impl<'a> CatalogOverlay<'a> {
     pub(crate) fn relation(self, schema: &str, name: &str) -> Option<&'a Relation> {
         let named = |r: &&Relation| r.schema == schema && r.name == name;
         let is_newest = |c: &&RelationChange| {
-            let newest = self.changed(c.oid).flatten();
+            let newest = self.changed_definition(c.oid).flatten();
             newest.zip(c.relation.as_ref()).is_some_and(|(a, b)| std::ptr::eq(a, b))
         };
         let of_text = || {
@@ -88,17 +88,17 @@ impl<'a> CatalogOverlay<'a> {
             all.find(is_newest).and_then(|c| c.relation.as_ref())
         };
         match self.base.relation(schema, name) {
-            Some(found) => self.newest(found).filter(named).or_else(of_text),
+            Some(found) => self.latest_definition(found).filter(named).or_else(of_text),
             None => of_text(),
         }
     }
 
-    fn newest(self, found: &'a Relation) -> Option<&'a Relation> {
-        self.changed(found.oid).unwrap_or(Some(found))
+    fn latest_definition(self, found: &'a Relation) -> Option<&'a Relation> {
+        self.changed_definition(found.oid).unwrap_or(Some(found))
     }
 
     pub(crate) fn relation_by_oid(self, oid: u32) -> Option<&'a Relation> {
-        self.newest(self.base.relation_by_oid(oid)?)
+        self.latest_definition(self.base.relation_by_oid(oid)?)
     }
 
     /// Returns the children of a relation in the snapshot. Changes to inheritance are not tracked.
@@ -107,7 +107,7 @@ impl<'a> CatalogOverlay<'a> {
     }
 
     /// Returns true if a relation has no parents and no children.
-    pub(crate) fn stands_alone(self, relation: &Relation) -> bool {
+    pub(crate) fn has_no_inheritance(self, relation: &Relation) -> bool {
         relation.parents.is_empty() && self.base.children(relation.oid).is_empty()
     }
 
@@ -116,11 +116,11 @@ impl<'a> CatalogOverlay<'a> {
     }
 
     pub(crate) fn relations(self) -> impl Iterator<Item = &'a Relation> {
-        self.base.relations().iter().filter_map(move |r| self.newest(r))
+        self.base.relations().iter().filter_map(move |r| self.latest_definition(r))
     }
 
     /// Returns true if the snapshot includes implicit code.
-    pub(crate) fn knows_behind(self) -> bool {
+    pub(crate) fn has_implicit_code(self) -> bool {
         self.base.knows_implicit_code()
     }
 
@@ -129,7 +129,10 @@ impl<'a> CatalogOverlay<'a> {
         self.base
     }
 
-    pub(crate) fn body(self, function: u32) -> Option<&'a writ_model::implicit_code::FunctionBody> {
+    pub(crate) fn function_body(
+        self,
+        function: u32,
+    ) -> Option<&'a writ_model::implicit_code::FunctionBody> {
         self.base.function_body(function)
     }
 
@@ -147,14 +150,14 @@ impl<'a> CatalogOverlay<'a> {
         self.base.constraints(relation)
     }
 
-    pub(crate) fn dependences(
+    pub(crate) fn column_dependencies(
         self,
         relation: u32,
     ) -> impl Iterator<Item = &'a writ_model::implicit_code::ColumnDependency> {
         self.base.column_dependencies(relation)
     }
 
-    pub(crate) fn behind(self) -> &'a writ_model::implicit_code::ImplicitCode {
+    pub(crate) fn implicit_code(self) -> &'a writ_model::implicit_code::ImplicitCode {
         self.base.implicit_code()
     }
 
@@ -191,14 +194,14 @@ pub(crate) enum RowOrigin {
 pub(crate) struct CreatedRelation {
     pub(crate) content: RowOrigin,
     /// True if a write to the relation has further effects, through a view definition or a trigger.
-    pub(crate) hooked: bool,
+    pub(crate) has_write_hooks: bool,
 }
 
 impl CreatedRelation {
     /// Describes a relation that may be `self` or `other`.
-    fn either(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         let content = if self.content == other.content { self.content } else { RowOrigin::Unsure };
-        Self { content, hooked: self.hooked || other.hooked }
+        Self { content, has_write_hooks: self.has_write_hooks || other.has_write_hooks }
     }
 }
 
@@ -231,12 +234,12 @@ impl CreatedRelations {
     /// so the entry keeps the restrictions of both.
     pub(crate) fn insert(&mut self, schema: &str, name: &str, made: CreatedRelation) {
         let entry = self.by_name.entry((schema.to_owned(), name.to_owned())).or_insert(made);
-        *entry = entry.either(made);
-        self.hooked_names.extend(made.hooked.then(|| name.to_owned()));
+        *entry = entry.merge(made);
+        self.hooked_names.extend(made.has_write_hooks.then(|| name.to_owned()));
     }
 
     /// Returns true if writes to a created relation of this name ever had further effects.
-    pub(crate) fn was_hooked(&self, name: &str) -> bool {
+    pub(crate) fn had_write_hooks(&self, name: &str) -> bool {
         self.hooked_names.contains(name)
     }
 
@@ -249,7 +252,7 @@ impl CreatedRelations {
         path: Option<&[&str]>,
     ) -> Option<CreatedRelation> {
         let found = self.candidates(schema, name, path);
-        found.into_iter().map(|(_, made)| made).reduce(CreatedRelation::either)
+        found.into_iter().map(|(_, made)| made).reduce(CreatedRelation::merge)
     }
 
     /// Returns the schema of the created relation that an unqualified name may refer to, if it is
@@ -271,21 +274,21 @@ impl CreatedRelations {
     ) -> Vec<(&str, CreatedRelation)> {
         let has = |schema: &&str| self.by_name.keys().any(|(s, n)| s == schema && n == name);
         // The server's name for the temporary schema of a session has a number.
-        let first = path.map(|path| path.iter().map(|it| plain(it)).find(has));
+        let first = path.map(|path| path.iter().map(|it| normalize_temp_schema(it)).find(has));
         let fits = |of: &str| match schema {
             "" => of.is_empty() || first.is_none_or(|first| first == Some(of)),
-            schema => of == plain(schema),
+            schema => of == normalize_temp_schema(schema),
         };
         let named = self.by_name.iter().filter(|((of, n), _)| n == name && fits(of));
         named.map(|((of, _), made)| (of.as_str(), *made)).collect()
     }
 
     /// Records that writes to a created relation have further effects.
-    pub(crate) fn hook(&mut self, schema: &str, name: &str) {
-        let schema = plain(schema);
+    pub(crate) fn mark_write_hook(&mut self, schema: &str, name: &str) {
+        let schema = normalize_temp_schema(schema);
         self.hooked_names.insert(name.to_owned());
         for ((s, n), made) in &mut self.by_name {
-            made.hooked |= n == name && (s == schema || schema.is_empty());
+            made.has_write_hooks |= n == name && (s == schema || schema.is_empty());
         }
     }
 
@@ -305,7 +308,7 @@ impl CreatedRelations {
     }
 }
 
-fn plain(schema: &str) -> &str {
+fn normalize_temp_schema(schema: &str) -> &str {
     if schema.starts_with("pg_temp") { "pg_temp" } else { schema }
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct RangeEntry {
     /// The constant value of `tableoid`, if a subselect replaces a single plain table.
     pub(crate) oid: Option<u32>,
     /// The system columns that the replacing subselect passes through.
-    pub(crate) places: Vec<&'static str>,
+    pub(crate) system_columns: Vec<&'static str>,
     /// True if an unqualified column name can refer to this entry.
     pub(crate) unqualified: bool,
 }
@@ -89,7 +89,7 @@ impl RangeEntry {
             target: false,
             replaced: false,
             oid: None,
-            places: Vec::new(),
+            system_columns: Vec::new(),
             unqualified: true,
         }
     }
@@ -126,7 +126,7 @@ impl RangeEntry {
     }
 
     /// Returns the number of column names in the entry.
-    pub(crate) fn width(&self) -> usize {
+    pub(crate) fn column_count(&self) -> usize {
         let columns = match &self.source {
             RangeSource::Relation { columns, .. } => {
                 columns.as_ref().map_or(0, |columns| columns.len())
@@ -137,12 +137,12 @@ impl RangeEntry {
     }
 
     /// Returns the budget cost of looking up a name in the entry.
-    pub(crate) fn cost(&self) -> usize {
-        1 + self.width() / NAMES_PER_COMPARISON
+    pub(crate) fn lookup_cost(&self) -> usize {
+        1 + self.column_count() / NAMES_PER_COMPARISON
     }
 
     /// Looks up the column `name` in the entry.
-    pub(crate) fn hit(&self, name: &str) -> ColumnLookup {
+    pub(crate) fn look_up_column(&self, name: &str) -> ColumnLookup {
         match &self.source {
             RangeSource::Derived(sure) if sure.iter().any(|c| c == name) => ColumnLookup::Derived,
             RangeSource::Derived(_) => ColumnLookup::Maybe,
@@ -153,12 +153,12 @@ impl RangeEntry {
                     ColumnLookup::None
                 }
             }
-            RangeSource::Relation { columns: None, .. } => match self.renamed(name) {
+            RangeSource::Relation { columns: None, .. } => match self.column_alias_index(name) {
                 Some(_) => ColumnLookup::Maybe,
                 None => ColumnLookup::Column(name.to_owned()),
             },
             RangeSource::Relation { columns: Some(columns), .. } => {
-                let real = match self.renamed(name) {
+                let real = match self.column_alias_index(name) {
                     Some(at) => columns.get(at),
                     None => columns.iter().skip(self.renames.len()).find(|c| *c == name),
                 };
@@ -171,7 +171,7 @@ impl RangeEntry {
         }
     }
 
-    fn renamed(&self, name: &str) -> Option<usize> {
+    fn column_alias_index(&self, name: &str) -> Option<usize> {
         self.renames.iter().position(|r| r == name)
     }
 }
@@ -189,7 +189,7 @@ pub(crate) struct QueryLevel {
     /// item or MERGE's WHEN. A match in this level then does not end the search for a name.
     pub(crate) partly_visible: bool,
     /// True while output column names are in scope (ORDER BY, GROUP BY, DISTINCT ON).
-    pub(crate) outputs: bool,
+    pub(crate) outputs_visible: bool,
     /// True if the query uses columns of an enclosing query, which may run it once per row.
     pub(crate) correlated: bool,
     /// True if the query takes a bounded number of advisory locks.
@@ -198,7 +198,7 @@ pub(crate) struct QueryLevel {
 
 /// All relations that share rows with `relation`: itself, its ancestors and, unless `only`, its
 /// descendants. Partitions and inheritance children count with their parents.
-pub(crate) fn family<'a>(
+pub(crate) fn inheritance_family<'a>(
     catalog: CatalogOverlay<'a>,
     relation: &'a Relation,
     only: bool,

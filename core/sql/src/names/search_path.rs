@@ -20,7 +20,7 @@ pub struct NameContext {
     pub temp_relations: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers, rules or code
     /// attached to columns.
-    pub temp_active: Vec<String>,
+    pub temp_with_code: Vec<String>,
     /// The setting of that name. With `off`, a backslash is an escape character in plain strings.
     pub standard_conforming_strings: bool,
     /// The search path that the role's sessions start with if the client requests none.
@@ -47,7 +47,7 @@ impl Default for NameContext {
             search_path: vec!["public".to_owned()],
             role: String::new(),
             temp_relations: Vec::new(),
-            temp_active: Vec::new(),
+            temp_with_code: Vec::new(),
             standard_conforming_strings: true,
             default_path: Arc::new(DefaultSearchPath {
                 schemas: vec!["public".to_owned()],
@@ -80,7 +80,7 @@ fn is_temporary(schema: &str) -> bool {
 }
 
 /// Returns the schemas of a path without the temporary schema.
-fn lasting(path: &[String]) -> impl Iterator<Item = &String> {
+fn permanent_schemas(path: &[String]) -> impl Iterator<Item = &String> {
     path.iter().filter(|schema| !is_temporary(schema))
 }
 
@@ -90,20 +90,20 @@ impl NameContext {
         let DefaultSearchPath { schemas, missing } = &*self.default_path;
         !schemas.is_empty()
             && self.missing == *missing
-            && lasting(&self.search_path).eq(lasting(schemas))
+            && permanent_schemas(&self.search_path).eq(permanent_schemas(schemas))
     }
 
     /// Returns true if a name found in `schema` keeps resolving there, whatever other sessions
     /// create or drop. Shadowing in the default path needs an approval (see `Analyzer::covers`).
-    pub(crate) fn is_first(&self, schema: &str) -> bool {
+    pub(crate) fn is_safe_from_shadowing(&self, schema: &str) -> bool {
         let implicit = |s: &str| is_temporary(s) || s == "pg_catalog";
-        let before = self.path().take_while(|of_path| *of_path != schema);
+        let before = self.effective_path().take_while(|of_path| *of_path != schema);
         self.has_default_path()
             || self.missing.is_empty() && before.filter(|s| !implicit(s)).count() == 0
     }
 
     /// Returns true if the role's sessions search `schema` by default, as soon as it exists.
-    pub(crate) fn begins_with(&self, schema: &str) -> bool {
+    pub(crate) fn is_on_default_path(&self, schema: &str) -> bool {
         let named = |path: &[String]| path.iter().any(|of_path| of_path == schema);
         let DefaultSearchPath { schemas, missing } = &*self.default_path;
         schema == self.role || named(missing) || named(schemas)
@@ -114,12 +114,15 @@ impl NameContext {
     pub(crate) fn creation_schema(&self) -> &str {
         match self.search_path.first() {
             Some(first) if first == TEMPORARY => TEMPORARY,
-            _ => self.path().find(|s| !is_temporary(s) && *s != "pg_catalog").unwrap_or_default(),
+            _ => self
+                .effective_path()
+                .find(|s| !is_temporary(s) && *s != "pg_catalog")
+                .unwrap_or_default(),
         }
     }
 
     /// The lookup order with the implicit schemas made explicit.
-    pub(crate) fn path(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn effective_path(&self) -> impl Iterator<Item = &str> {
         let named = || {
             let role = self.role.as_str();
             self.search_path.iter().map(move |s| if s == "$user" { role } else { s.as_str() })
@@ -147,7 +150,7 @@ impl NameContext {
                 found => found,
             };
         }
-        self.path()
+        self.effective_path()
             .map(|schema| self.resolve_in(catalog, schema, name))
             .find(|found| *found != ResolvedRelation::Unknown)
             .unwrap_or(ResolvedRelation::Unknown)
@@ -185,7 +188,7 @@ fn has_system_relations(catalog: CatalogOverlay<'_>) -> bool {
 /// Parses a value of the `search_path` setting into its schemas. Returns `None` if PostgreSQL would
 /// reject the value.
 #[must_use]
-pub fn schemas_of(value: &str) -> Option<Vec<String>> {
+pub fn parse_search_path(value: &str) -> Option<Vec<String>> {
     let mut schemas = Vec::new();
     let mut rest = value.trim_start();
     while !rest.is_empty() {
@@ -220,10 +223,10 @@ pub fn schemas_of(value: &str) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::schemas_of;
+    use super::parse_search_path;
 
     #[test]
-    fn search_paths_are_read_as_the_server_reads_them() {
+    fn search_path_is_parsed_like_postgres() {
         for (value, schemas) in [
             ("public, \"$user\"", Some(vec!["public", "$user"])),
             ("\"\"", Some(vec![])),
@@ -233,7 +236,7 @@ mod tests {
             ("\"a\" b", None),
             ("\"a", None),
         ] {
-            let found = schemas_of(value);
+            let found = parse_search_path(value);
             let found = found.as_ref().map(|all| all.iter().map(String::as_str).collect());
             assert_eq!(found, schemas, "{value}");
         }

@@ -49,29 +49,31 @@ struct ColumnMatches {
 
 impl Analyzer<'_> {
     /// Resolves a column reference in an expression.
-    pub(crate) fn column(&mut self, column: &mut pb::ColumnRef) {
-        if !self.resolver.afford(&mut self.collector, &mut self.rewriter) {
+    pub(crate) fn resolve_column(&mut self, column: &mut pb::ColumnRef) {
+        if !self.resolver.charge_name_lookup(&mut self.collector, &mut self.rewriter) {
             return;
         }
         let fields = parse::strings(&column.fields);
         let Some((last, qualifier)) = fields.split_last() else { return };
-        let star = column.fields.last().is_some_and(|n| parse::string(n).is_none());
+        let star = column.fields.last().is_some_and(|n| parse::as_string(n).is_none());
         match qualifier {
-            [] if star => self.star(),
-            [] => self.unqualified(column, last),
+            [] if star => self.record_star_reads(),
+            [] => self.resolve_unqualified(column, last),
             [.., table] => {
                 let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
                 let entries = self.resolver.entries_named(schema.map(String::as_str), table);
                 let Some(nearest) = entries.likely.first() else {
-                    return self.collector.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
+                    return self
+                        .collector
+                        .mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
-                self.qualified(&entries, (!star).then_some(last), &fields);
+                self.resolve_qualified(&entries, (!star).then_some(last), &fields);
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
                     if self.resolver.find_entries(None, table).0.all().count()
                         != entries.all().count()
                     {
-                        self.rewriter.refuse(format!(
+                        self.rewriter.refuse_rewrite(format!(
                             "table name {table} is ambiguous; give one of the tables an alias"
                         ));
                     }
@@ -81,15 +83,20 @@ impl Analyzer<'_> {
         }
     }
 
-    fn star(&mut self) {
+    fn record_star_reads(&mut self) {
         let Some(level) = self.resolver.levels.last() else { return };
         for entry in level.entries.clone().iter().filter(|e| e.unqualified) {
-            self.read_row(entry);
+            self.record_row_read(entry);
         }
     }
 
     /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
-    fn qualified(&mut self, entries: &EntryMatches, name: Option<&str>, written: &[String]) {
+    fn resolve_qualified(
+        &mut self,
+        entries: &EntryMatches,
+        name: Option<&str>,
+        written: &[String],
+    ) {
         let Some(nearest) = entries.likely.first() else { return };
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
@@ -98,7 +105,7 @@ impl Analyzer<'_> {
         let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
         let may_call = !entries.all().all(is_variable);
         let is_function = name.is_some_and(|name| {
-            may_call && !Self::is_proven_column(entries, name) && self.attribute_call(name)
+            may_call && !Self::is_proven_column(entries, name) && self.record_attribute_call(name)
         });
         let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
         let shadowed = entries.shadowed.iter();
@@ -109,16 +116,16 @@ impl Analyzer<'_> {
             })
             .collect();
         for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
-            match name.map(|name| entry.hit(name)) {
-                None => self.read_row(entry),
+            match name.map(|name| entry.look_up_column(name)) {
+                None => self.record_row_read(entry),
                 Some(ColumnLookup::Column(column)) => {
-                    self.read_column(entry, &column, (at == 0).then_some(written));
+                    self.record_column_read(entry, &column, (at == 0).then_some(written));
                 }
                 Some(ColumnLookup::Maybe | ColumnLookup::Derived) => {}
                 Some(ColumnLookup::System(column))
-                    if !is_function && !self.resolver.is_type(&column) =>
+                    if !is_function && !self.resolver.is_type_name(&column) =>
                 {
-                    self.resolver.system_column(
+                    self.resolver.resolve_system_column(
                         entry,
                         &column,
                         at == 0,
@@ -128,19 +135,23 @@ impl Analyzer<'_> {
                     );
                 }
                 // A function of the whole row, or a cast of it.
-                Some(ColumnLookup::System(_) | ColumnLookup::None) => self.read_entry(entry, None),
+                Some(ColumnLookup::System(_) | ColumnLookup::None) => {
+                    self.record_entry_read(entry, None)
+                }
             }
         }
-        let lacks =
-            |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == ColumnLookup::None);
+        let lacks = |name: &&str| {
+            entries.likely.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
+        };
         if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
-            self.collector.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
+            self.collector
+                .mark_opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
     }
 
     /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
     fn is_proven_column(entries: &EntryMatches, name: &str) -> bool {
-        let has_column = |entry: &Rc<RangeEntry>| match entry.hit(name) {
+        let has_column = |entry: &Rc<RangeEntry>| match entry.look_up_column(name) {
             ColumnLookup::Column(_) => {
                 !matches!(entry.source, RangeSource::Relation { columns: None, .. })
             }
@@ -151,47 +162,47 @@ impl Analyzer<'_> {
     }
 
     /// Records a use of the whole row as one value.
-    fn read_row(&mut self, entry: &RangeEntry) {
-        if !entry.places.is_empty() {
-            self.rewriter.refuse(
+    fn record_row_read(&mut self, entry: &RangeEntry) {
+        if !entry.system_columns.is_empty() {
+            self.rewriter.refuse_rewrite(
                 "system columns cannot be combined with a whole-row reference to a masked relation",
             );
         }
-        self.read_entry(entry, None);
+        self.record_entry_read(entry, None);
     }
 
     /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
     /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
-    fn read_column(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
+    fn record_column_read(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
         if let (true, Some(written)) = (self.clause.returning && entry.target, nearest)
             && let Some(masked) = self.resolver.masked_value(entry, column, written, &self.rewriter)
         {
             self.rewriter.replacement = Some(masked);
             let shown = RangeEntry { target: false, ..entry.clone() };
-            self.read_entry(&shown, Some(column));
+            self.record_entry_read(&shown, Some(column));
             return;
         }
-        self.read_entry(entry, Some(column));
+        self.record_entry_read(entry, Some(column));
     }
 
     /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
-    fn unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
+    fn resolve_unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
         let Self { resolver, collector, rewriter, .. } = self;
         let columns = resolver.columns_named(name);
         let mut rows = resolver.find_entries(None, name).0;
         // An entry's own column of that name always takes precedence over its whole row.
         let has_column = |e: &Rc<RangeEntry>| {
             let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
-            e.unqualified && is_listed && matches!(e.hit(name), ColumnLookup::Column(_))
+            e.unqualified && is_listed && matches!(e.look_up_column(name), ColumnLookup::Column(_))
         };
         rows.likely.retain(|entry| !has_column(entry));
         rows.shadowed.retain(|entry| !has_column(entry));
         if columns.is_column {
             rows.shadowed.append(&mut rows.likely);
         } else if !rows.likely.is_empty() {
-            resolver.entry(None, name);
+            resolver.nearest_entry(None, name);
         } else if columns.entries.likely.is_empty() && !columns.may_be_other {
-            collector.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
+            collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
         let exposes_target = rewriter.masks.is_some()
             && (rows.shadowed.iter().any(|entry| resolver.is_masked_target(entry, None, rewriter))
@@ -201,17 +212,21 @@ impl Analyzer<'_> {
                     .iter()
                     .any(|e| resolver.is_masked_target(e, Some(name), rewriter)));
         let counts_shadowed = self.resolver.counts_all_meanings
-            || (exposes_target && !self.pin(reference, &columns, name));
+            || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
         let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
             let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
             matches.likely.iter().chain(shadowed).cloned().collect()
         };
         for (at, entry) in counted(&columns.entries).iter().enumerate() {
-            match entry.hit(name) {
+            match entry.look_up_column(name) {
                 ColumnLookup::Column(column) => {
-                    self.read_column(entry, &column, (at == 0).then_some(&[name.to_owned()]));
+                    self.record_column_read(
+                        entry,
+                        &column,
+                        (at == 0).then_some(&[name.to_owned()]),
+                    );
                 }
-                ColumnLookup::System(column) => self.resolver.system_column(
+                ColumnLookup::System(column) => self.resolver.resolve_system_column(
                     entry,
                     &column,
                     at == 0,
@@ -223,12 +238,17 @@ impl Analyzer<'_> {
             }
         }
         for entry in counted(&rows) {
-            self.read_row(&entry);
+            self.record_row_read(&entry);
         }
     }
 
     /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
-    fn pin(&mut self, reference: &mut pb::ColumnRef, columns: &ColumnMatches, name: &str) -> bool {
+    fn bind_to_inner_entry(
+        &mut self,
+        reference: &mut pb::ColumnRef,
+        columns: &ColumnMatches,
+        name: &str,
+    ) -> bool {
         let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
             return false;
         };
@@ -244,7 +264,7 @@ impl Analyzer<'_> {
             return false;
         }
         // If the column is missing after all, PostgreSQL reads the qualified name as a call.
-        self.attribute_call(name);
+        self.record_attribute_call(name);
         let alias = pb::String { sval: entry.alias.clone() };
         reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
         self.rewriter.is_changed = true;
@@ -255,20 +275,20 @@ impl Analyzer<'_> {
 impl NameResolver<'_> {
     /// Charges the budget for comparing one name with all entries in scope. Returns false if the
     /// budget is exhausted.
-    pub(crate) fn afford(
+    pub(crate) fn charge_name_lookup(
         &mut self,
         collector: &mut FactCollector,
         rewriter: &mut MaskRewriter<'_>,
     ) -> bool {
         let level = |level: &crate::names::scope::QueryLevel| {
-            1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
+            1 + level.entries.iter().map(|entry| entry.lookup_cost()).sum::<usize>()
         };
-        self.spend(self.levels.iter().map(level).sum(), collector, rewriter)
+        self.charge_budget(self.levels.iter().map(level).sum(), collector, rewriter)
     }
 
     /// Charges `work` to the query string's budget. Call it before any work that grows faster than
     /// the input. Returns false, and marks the statement as opaque, if the budget is exhausted.
-    pub(crate) fn spend(
+    pub(crate) fn charge_budget(
         &mut self,
         work: usize,
         collector: &mut FactCollector,
@@ -283,7 +303,7 @@ impl NameResolver<'_> {
                 // E3: the skipped work may have applied a mask.
                 rewriter.refusal.get_or_insert_with(|| reason.clone());
             }
-            collector.opaque(reason);
+            collector.mark_opaque(reason);
         }
         affordable
     }
@@ -301,14 +321,14 @@ impl NameResolver<'_> {
         if relation.definition.is_some() {
             return None;
         }
-        let mask = mask::of(self.catalog, masks, relation, *only).remove(column)?;
+        let mask = mask::for_relation(self.catalog, masks, relation, *only).remove(column)?;
         match masks.is_restricted() {
-            true => mask::constant_of(relation, relation.column(column)?, &mask),
-            false => mask::value_of(written, relation.column(column)?, &mask),
+            true => mask::constant_mask_node(relation, relation.column(column)?, &mask),
+            false => mask::masked_column_node(written, relation.column(column)?, &mask),
         }
     }
 
-    fn system_column(
+    fn resolve_system_column(
         &self,
         entry: &RangeEntry,
         column: &str,
@@ -321,14 +341,15 @@ impl NameResolver<'_> {
         if let RangeSource::Relation { schema, name, only, .. } = &entry.source
             && let Some(relation) = self.catalog.relation(schema, name)
         {
-            collector.read(relation, &[], *only, self, clause);
+            collector.record_read(relation, &[], *only, self, clause);
         }
         match entry.oid {
             _ if !is_nearest => {}
-            Some(oid) if column == "tableoid" => rewriter.replacement = mask::oid(oid),
-            _ if entry.places.contains(&column) => {}
+            Some(oid) if column == "tableoid" => rewriter.replacement = mask::oid_constant(oid),
+            _ if entry.system_columns.contains(&column) => {}
             _ if entry.replaced => {
-                rewriter.refuse(format!("{column}: a masked relation has no system columns"));
+                rewriter
+                    .refuse_rewrite(format!("{column}: a masked relation has no system columns"));
             }
             _ => {}
         }
@@ -339,9 +360,9 @@ impl NameResolver<'_> {
         let mut outermost = self.levels.len();
         for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
             let mut is_here = false;
-            found.may_be_other |= level.outputs && !found.is_column;
+            found.may_be_other |= level.outputs_visible && !found.is_column;
             for entry in level.entries.iter().filter(|e| e.unqualified) {
-                match entry.hit(name) {
+                match entry.look_up_column(name) {
                     ColumnLookup::None => continue,
                     ColumnLookup::Maybe if found.is_column => continue,
                     _ if found.is_column => {
@@ -359,7 +380,7 @@ impl NameResolver<'_> {
             }
             found.is_column |= is_here && !found.may_be_other && !level.partly_visible;
         }
-        self.reaches(outermost);
+        self.mark_correlated(outermost);
         found
     }
 
@@ -373,9 +394,9 @@ impl NameResolver<'_> {
         let (Some(masks), true) = (rewriter.masks, entry.target) else { return false };
         let RangeSource::Relation { schema, name, .. } = &entry.source else { return false };
         let Some(relation) = self.catalog.relation(schema, name) else { return false };
-        let masked = mask::of(self.catalog, masks, relation, false);
+        let masked = mask::for_relation(self.catalog, masks, relation, false);
         relation.definition.is_some()
-            || match column.map(|column| entry.hit(column)) {
+            || match column.map(|column| entry.look_up_column(column)) {
                 Some(ColumnLookup::Column(column)) => masked.contains_key(&column),
                 Some(_) => false,
                 None => !masked.is_empty(),
@@ -383,21 +404,25 @@ impl NameResolver<'_> {
     }
 
     /// Returns the entry whose whole row `name` is, if the name has no other meaning that is known.
-    pub(crate) fn sole_row(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
+    pub(crate) fn whole_row_entry(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
         let is_column = self.columns_named(name).entries.all().next().is_some();
         let rows = self.entries_named(None, name);
         rows.likely.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
     }
 
     /// Returns the nearest entry of that name.
-    pub(crate) fn entry(&mut self, schema: Option<&str>, alias: &str) -> Option<Rc<RangeEntry>> {
+    pub(crate) fn nearest_entry(
+        &mut self,
+        schema: Option<&str>,
+        alias: &str,
+    ) -> Option<Rc<RangeEntry>> {
         self.entries_named(schema, alias).likely.into_iter().next()
     }
 
     /// Returns all entries of that name, and marks the current query as correlated with the nearest one.
     pub(crate) fn entries_named(&mut self, schema: Option<&str>, alias: &str) -> EntryMatches {
         let (found, nearest_depth) = self.find_entries(schema, alias);
-        self.reaches(nearest_depth);
+        self.mark_correlated(nearest_depth);
         found
     }
 
@@ -423,12 +448,12 @@ impl NameResolver<'_> {
 
     /// Marks the queries nested in level `depth` as correlated: they run again for each of its
     /// rows.
-    fn reaches(&mut self, depth: usize) {
+    fn mark_correlated(&mut self, depth: usize) {
         self.levels.iter_mut().skip(depth + 1).for_each(|level| level.correlated = true);
     }
 
     /// Adds an entry to the current level.
-    pub(crate) fn push(&mut self, entry: RangeEntry) {
+    pub(crate) fn push_entry(&mut self, entry: RangeEntry) {
         if let Some(level) = self.levels.last_mut() {
             level.entries.push(Rc::new(entry));
         }

@@ -38,7 +38,7 @@ pub struct CatalogDependencies<'c> {
 
 /// Returns all objects that `texts` may depend on. `facts` are their statement facts.
 #[must_use]
-pub fn reached<'c>(
+pub fn find_dependencies<'c>(
     texts: &[&str],
     facts: &StatementFacts,
     catalog: &'c Catalog,
@@ -46,25 +46,25 @@ pub fn reached<'c>(
 ) -> CatalogDependencies<'c> {
     let mut search = DependencySearch {
         catalog,
-        path: names.path().map(str::to_owned).collect(),
+        path: names.effective_path().map(str::to_owned).collect(),
         words: HashSet::new(),
         signs: HashSet::new(),
-        odd: MultiWordNames::of(catalog),
+        odd: MultiWordNames::from_catalog(catalog),
         unseen: false,
         found: CatalogDependencies::default(),
     };
-    texts.iter().for_each(|text| search.read(text));
+    texts.iter().for_each(|text| search.collect_words(text));
     // The dependencies of temporary views and triggers are not in the catalog.
-    search.unseen |= names.temp_active.iter().any(|name| search.words.contains(name));
+    search.unseen |= names.temp_with_code.iter().any(|name| search.words.contains(name));
     for used in facts.reads.iter().chain(&facts.writes) {
-        search.relation(used.oid);
+        search.add_relation(used.oid);
     }
     if !facts.defines.is_empty() {
         // Event triggers: only a superuser makes them, and what they call is not followed.
         let fired = catalog.hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
         search.found.functions.extend(fired.map(|function| (function.oid, function)));
     }
-    search.run();
+    search.run_to_fixpoint();
     search.found
 }
 
@@ -82,28 +82,28 @@ pub fn named_relations<'c>(
         K::Sequence | K::CompositeType | K::Other => false,
     };
     let plain = text.replace('"', "").to_lowercase();
-    let path: Vec<&str> = names.path().collect();
+    let path: Vec<&str> = names.effective_path().collect();
     let is_meant = |relation: &&Relation| {
         let full = format!("{}.{}", relation.schema, relation.name).to_lowercase();
         path.contains(&relation.schema.as_str()) || plain.contains(&full)
     };
-    let mut said: BTreeSet<String> = words(text).flat_map(forms).collect();
-    said.extend(MultiWordNames::of(catalog).within(text));
+    let mut said: BTreeSet<String> = split_words(text).flat_map(case_variants).collect();
+    said.extend(MultiWordNames::from_catalog(catalog).names_in_text(text));
     let named = said.iter().flat_map(|name| catalog.relations_named(name));
     let of_users = named.filter(|relation| relation.oid >= FIRST_USER_OID);
     of_users.filter(has_rows).filter(is_meant).collect()
 }
 
-fn is_word(character: char) -> bool {
+fn is_word_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c| !is_word(c)).filter(|word| !word.is_empty())
+fn split_words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c| !is_word_char(c)).filter(|word| !word.is_empty())
 }
 
 /// Returns the names that a word can stand for: as written, and folded to lower case.
-fn forms(word: &str) -> [String; 2] {
+fn case_variants(word: &str) -> [String; 2] {
     [word.to_owned(), word.to_ascii_lowercase()]
 }
 
@@ -112,13 +112,13 @@ fn forms(word: &str) -> [String; 2] {
 struct MultiWordNames<'c>(BTreeSet<&'c str>);
 
 impl<'c> MultiWordNames<'c> {
-    fn of(catalog: &'c Catalog) -> Self {
+    fn from_catalog(catalog: &'c Catalog) -> Self {
         let relations = catalog.relations().iter().flat_map(|r| [r.schema.as_str(), &r.name]);
         let functions = catalog.functions().iter().map(|function| function.name.as_str());
-        Self(relations.chain(functions).filter(|name| !name.chars().all(is_word)).collect())
+        Self(relations.chain(functions).filter(|name| !name.chars().all(is_word_char)).collect())
     }
 
-    fn within(&self, text: &str) -> Vec<String> {
+    fn names_in_text(&self, text: &str) -> Vec<String> {
         // Inside of quotes a quote is written twice.
         let quoted = |name: &str| name.contains('"') && text.contains(&name.replace('"', "\"\""));
         let found = self.0.iter().filter(|name| text.contains(**name) || quoted(name));
@@ -140,9 +140,9 @@ struct DependencySearch<'c> {
 
 impl<'c> DependencySearch<'c> {
     /// Collects the words and operators of a query string or a definition.
-    fn read(&mut self, text: &str) {
-        self.words.extend(words(text).flat_map(forms));
-        self.words.extend(self.odd.within(text));
+    fn collect_words(&mut self, text: &str) {
+        self.words.extend(split_words(text).flat_map(case_variants));
+        self.words.extend(self.odd.names_in_text(text));
         let signs = text.split(|c| !OPERATOR_CHARACTERS.contains(c)).filter(|run| !run.is_empty());
         self.signs.extend(signs.map(str::to_owned));
         // Names in escapes are not found as words.
@@ -150,34 +150,36 @@ impl<'c> DependencySearch<'c> {
     }
 
     /// Returns true if names may be looked up in `schema`, given the words collected so far.
-    fn is_seen(&self, schema: &str) -> bool {
+    fn is_schema_searched(&self, schema: &str) -> bool {
         self.path.iter().any(|of_path| of_path == schema) || self.words.contains(schema)
     }
 
     /// Repeats the lookup until it finds nothing new. Each definition can add more words.
-    fn run(&mut self) {
+    fn run_to_fixpoint(&mut self) {
         loop {
-            let before = self.size();
-            self.look_up();
-            if self.size() == before {
+            let before = self.progress_counts();
+            self.look_up_words();
+            if self.progress_counts() == before {
                 return;
             }
         }
     }
 
-    fn size(&self) -> (usize, usize, usize, usize, bool) {
+    fn progress_counts(&self) -> (usize, usize, usize, usize, bool) {
         let CatalogDependencies { relations, functions, operators, casts, domains } = &self.found;
         let others = operators.len() + casts.len() + domains.len();
         (self.words.len() + self.signs.len(), relations.len(), functions.len(), others, self.unseen)
     }
 
-    fn look_up(&mut self) {
+    fn look_up_words(&mut self) {
         let catalog = self.catalog;
         let (mut relations, mut functions) = (Vec::new(), Vec::new());
         for word in &self.words {
-            let named = catalog.relations_named(word).filter(|r| self.is_seen(&r.schema));
+            let named =
+                catalog.relations_named(word).filter(|r| self.is_schema_searched(&r.schema));
             relations.extend(named.map(|relation| relation.oid));
-            let named = catalog.functions_named(word).filter(|f| self.is_seen(&f.schema));
+            let named =
+                catalog.functions_named(word).filter(|f| self.is_schema_searched(&f.schema));
             functions.extend(named.map(|function| function.oid));
         }
         if self.unseen {
@@ -186,14 +188,14 @@ impl<'c> DependencySearch<'c> {
             relations.extend(views.map(|view| view.oid));
             functions.extend(catalog.functions().iter().map(|function| function.oid));
         }
-        relations.into_iter().for_each(|oid| self.relation(oid));
-        functions.into_iter().for_each(|oid| self.function(oid));
-        self.operators();
-        self.types();
+        relations.into_iter().for_each(|oid| self.add_relation(oid));
+        functions.into_iter().for_each(|oid| self.add_function(oid));
+        self.add_operators();
+        self.add_casts_and_domains();
     }
 
     /// Adds a relation, its implicit code, and the relations that change with it.
-    fn relation(&mut self, oid: u32) {
+    fn add_relation(&mut self, oid: u32) {
         let catalog = self.catalog;
         let mut next = vec![oid];
         while let Some(oid) = next.pop() {
@@ -204,11 +206,11 @@ impl<'c> DependencySearch<'c> {
             if self.found.relations.insert(oid, relation).is_some() {
                 continue;
             }
-            self.read(relation.definition.as_deref().unwrap_or_default());
+            self.collect_words(relation.definition.as_deref().unwrap_or_default());
             // The server's own types are printed without a schema.
             let types = relation.columns.iter().map(|column| column.type_name.as_str());
-            types.filter(|name| name.contains('.')).for_each(|name| self.read(name));
-            catalog.hooks(oid).for_each(|hook| self.function(hook.function));
+            types.filter(|name| name.contains('.')).for_each(|name| self.collect_words(name));
+            catalog.hooks(oid).for_each(|hook| self.add_function(hook.function));
             next.extend(catalog.children(oid));
             next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
             let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
@@ -216,7 +218,7 @@ impl<'c> DependencySearch<'c> {
         }
     }
 
-    fn function(&mut self, oid: u32) {
+    fn add_function(&mut self, oid: u32) {
         let catalog = self.catalog;
         let Some(function) = catalog.function_by_oid(oid).filter(|_| oid >= FIRST_USER_OID) else {
             return;
@@ -229,38 +231,39 @@ impl<'c> DependencySearch<'c> {
             return;
         };
         match &known.body {
-            Some(body) => self.read(body),
+            Some(body) => self.collect_words(body),
             // C code looks nothing up by name, and an aggregate's support functions are added
             // below.
             None => self.unseen |= !matches!(function.language.as_str(), "c" | "internal"),
         }
-        self.read(known.defaults.as_deref().unwrap_or_default());
-        known.settings.iter().for_each(|setting| self.read(setting));
-        known.support.iter().for_each(|below| self.function(*below));
+        self.collect_words(known.defaults.as_deref().unwrap_or_default());
+        known.settings.iter().for_each(|setting| self.collect_words(setting));
+        known.support.iter().for_each(|below| self.add_function(*below));
     }
 
-    fn operators(&mut self) {
+    fn add_operators(&mut self) {
         let catalog = self.catalog;
         let written = |name: &str| self.signs.iter().any(|run| run.contains(name));
         let all = catalog.implicit_code().operators.iter();
         let found: Vec<&UserOperator> =
-            all.filter(|o| self.is_seen(&o.schema) && written(&o.name)).collect();
-        found.iter().for_each(|operator| self.function(operator.function));
+            all.filter(|o| self.is_schema_searched(&o.schema) && written(&o.name)).collect();
+        found.iter().for_each(|operator| self.add_function(operator.function));
         self.found.operators = found;
     }
 
-    fn types(&mut self) {
+    fn add_casts_and_domains(&mut self) {
         let behind = self.catalog.implicit_code();
         let named = |name: &str| {
-            words(name).last().is_some_and(|last| self.words.contains(last)) || !name.contains('.')
+            split_words(name).last().is_some_and(|last| self.words.contains(last))
+                || !name.contains('.')
         };
         let casts: Vec<&UserCast> =
             behind.casts.iter().filter(|c| named(&c.source) && named(&c.target)).collect();
         let domains: Vec<&UserDomain> = behind.domains.iter().filter(|d| named(&d.name)).collect();
-        casts.iter().for_each(|cast| self.function(cast.function));
+        casts.iter().for_each(|cast| self.add_function(cast.function));
         for domain in &domains {
-            self.read(&domain.base);
-            domain.functions.iter().for_each(|function| self.function(*function));
+            self.collect_words(&domain.base);
+            domain.functions.iter().for_each(|function| self.add_function(*function));
         }
         (self.found.casts, self.found.domains) = (casts, domains);
     }

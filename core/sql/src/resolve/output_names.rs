@@ -6,13 +6,13 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::analyzer::{Analyzer, NameResolver};
 use crate::names::scope::ColumnLookup;
-use crate::syntax_tree::nodes::is_one;
+use crate::syntax_tree::nodes::is_single_value;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 /// Returns the names that a query's output is certain to have. It may have more, because `*` and
 /// most expressions are not resolved.
-pub(crate) fn sure(select: &pb::SelectStmt) -> Vec<String> {
+pub(crate) fn known_outputs(select: &pb::SelectStmt) -> Vec<String> {
     // The first arm of a set operation names the columns.
     let mut first = select;
     while let Some(left) = first.larg.as_deref() {
@@ -21,44 +21,44 @@ pub(crate) fn sure(select: &pb::SelectStmt) -> Vec<String> {
     if let Some(Some(NodeEnum::List(row))) = first.values_lists.first().map(|row| &row.node) {
         return (1..=row.items.len()).map(|at| format!("column{at}")).collect();
     }
-    first.target_list.iter().filter_map(name).collect()
+    first.target_list.iter().filter_map(target_name).collect()
 }
 
-/// Like `sure`, for a statement in WITH or FROM.
-pub(crate) fn sure_of(query: Option<&Node>) -> Vec<String> {
+/// Like `known_outputs`, for a statement in WITH or FROM.
+pub(crate) fn known_node_outputs(query: Option<&Node>) -> Vec<String> {
     match query.map(|q| &q.node) {
-        Some(Some(NodeEnum::SelectStmt(select))) => sure(select),
+        Some(Some(NodeEnum::SelectStmt(select))) => known_outputs(select),
         _ => Vec::new(),
     }
 }
 
-fn name(target: &Node) -> Option<String> {
+fn target_name(target: &Node) -> Option<String> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     let value = target.val.as_deref()?;
     if !target.name.is_empty() {
         // PostgreSQL ignores the alias in `p.* AS name`.
-        return is_one(value).then(|| target.name.clone());
+        return is_single_value(value).then(|| target.name.clone());
     }
     match &value.node {
         Some(NodeEnum::ColumnRef(column)) => {
-            column.fields.last().and_then(parse::string).map(str::to_owned)
+            column.fields.last().and_then(parse::as_string).map(str::to_owned)
         }
         Some(NodeEnum::FuncCall(call)) => {
-            call.funcname.last().and_then(parse::string).map(str::to_owned)
+            call.funcname.last().and_then(parse::as_string).map(str::to_owned)
         }
         _ => None,
     }
 }
 
 /// Returns the name if an item of ORDER BY, GROUP BY or DISTINCT ON is an unqualified name.
-fn bare(item: &Node) -> Option<&str> {
+fn unqualified_name(item: &Node) -> Option<&str> {
     let item = match &item.node {
         Some(NodeEnum::SortBy(sort)) => sort.node.as_deref()?,
         _ => item,
     };
     match &item.node {
         Some(NodeEnum::ColumnRef(column)) => match column.fields.as_slice() {
-            [only] => parse::string(only),
+            [only] => parse::as_string(only),
             _ => None,
         },
         _ => None,
@@ -68,15 +68,15 @@ fn bare(item: &Node) -> Option<&str> {
 impl Analyzer<'_> {
     /// Analyses the items of ORDER BY or DISTINCT ON, where an unqualified name matches an output
     /// column first.
-    pub(crate) fn ordered(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
+    pub(crate) fn analyze_sort_items(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
-            match bare(item) {
+            match unqualified_name(item) {
                 Some(name) if outputs.contains(name) => {
                     if let Some(NodeEnum::SortBy(sort)) = &item.node {
-                        self.implicit().operator(&sort.use_op);
+                        self.implicit().record_operator(&sort.use_op);
                     }
                 }
-                Some(_) => self.outputs(|walk| walk.node(item)),
+                Some(_) => self.with_outputs_visible(|walk| walk.node(item)),
                 None => item.children(self),
             }
         }
@@ -84,24 +84,28 @@ impl Analyzer<'_> {
 
     /// Analyses the items of GROUP BY, where an unqualified name matches an input column first, and
     /// then an output column.
-    pub(crate) fn grouped(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
+    pub(crate) fn analyze_group_items(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {
-                self.grouped(&mut set.content, outputs);
+                self.analyze_group_items(&mut set.content, outputs);
                 continue;
             }
             // PostgreSQL reads `(a, b)` as a list of items, and `ROW(a, b)` as one expression.
             if let Some(NodeEnum::RowExpr(row)) = item.node.as_mut()
                 && row.row_format() == pg_query::protobuf::CoercionForm::CoerceImplicitCast
             {
-                self.grouped(&mut row.args, outputs);
+                self.analyze_group_items(&mut row.args, outputs);
                 continue;
             }
-            match bare(item) {
-                Some(_) if !self.resolver.afford(&mut self.collector, &mut self.rewriter) => {}
-                Some(name) if self.resolver.is_here(name) => item.children(self),
-                Some(name) if outputs.contains(name) && !self.resolver.may_be_here(name) => {}
-                Some(_) => self.outputs(|walk| walk.node(item)),
+            match unqualified_name(item) {
+                Some(_)
+                    if !self
+                        .resolver
+                        .charge_name_lookup(&mut self.collector, &mut self.rewriter) => {}
+                Some(name) if self.resolver.is_input_column(name) => item.children(self),
+                Some(name)
+                    if outputs.contains(name) && !self.resolver.may_be_input_column(name) => {}
+                Some(_) => self.with_outputs_visible(|walk| walk.node(item)),
                 None => item.children(self),
             }
         }
@@ -109,19 +113,19 @@ impl Analyzer<'_> {
 }
 
 impl NameResolver<'_> {
-    fn is_here(&self, name: &str) -> bool {
+    fn is_input_column(&self, name: &str) -> bool {
         let sure = |hit| {
             matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived)
         };
-        self.here(name).any(sure)
+        self.look_up_in_level(name).any(sure)
     }
 
-    fn may_be_here(&self, name: &str) -> bool {
-        self.here(name).any(|hit| hit != ColumnLookup::None)
+    fn may_be_input_column(&self, name: &str) -> bool {
+        self.look_up_in_level(name).any(|hit| hit != ColumnLookup::None)
     }
 
-    fn here(&self, name: &str) -> impl Iterator<Item = ColumnLookup> {
+    fn look_up_in_level(&self, name: &str) -> impl Iterator<Item = ColumnLookup> {
         let entries = self.levels.last().map_or(&[][..], |l| l.entries.as_slice());
-        entries.iter().filter(|e| e.unqualified).map(move |e| e.hit(name))
+        entries.iter().filter(|e| e.unqualified).map(move |e| e.look_up_column(name))
     }
 }

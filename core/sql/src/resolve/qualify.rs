@@ -13,19 +13,19 @@ use writ_model::OpaqueReason;
 
 use crate::analyzer::state::{PendingQualifiers, SchemaQualifiers};
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
-use crate::mask_sql::mask::quoted;
+use crate::mask_sql::mask::quote_ident;
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::nodes::is_relation;
 use crate::syntax_tree::parse;
 
 /// Returns `text` with the schema qualifiers inserted.
-pub(crate) fn written(text: &str, places: &SchemaQualifiers) -> String {
+pub(crate) fn insert_qualifiers(text: &str, places: &SchemaQualifiers) -> String {
     let mut out = String::with_capacity(text.len() + 16 * places.len());
     let mut from = 0;
     for (at, schema) in places {
         let Some(before) = text.get(from..*at) else { continue };
         out.push_str(before);
-        out.push_str(&quoted(schema));
+        out.push_str(&quote_ident(schema));
         out.push('.');
         from = *at;
     }
@@ -34,7 +34,7 @@ pub(crate) fn written(text: &str, places: &SchemaQualifiers) -> String {
 }
 
 /// Returns the byte ranges of the tokens of `text`, without comments.
-fn tokens(text: &str) -> Vec<Range<usize>> {
+fn token_ranges(text: &str) -> Vec<Range<usize>> {
     let all = pg_query::scan_tokens(text).unwrap_or_default().into_iter();
     all.filter(|it| !matches!(it.token(), pb::Token::SqlComment | pb::Token::CComment))
         .filter_map(|it| Some(usize::try_from(it.start).ok()?..usize::try_from(it.end).ok()?))
@@ -46,7 +46,7 @@ fn tokens(text: &str) -> Vec<Range<usize>> {
 #[must_use]
 pub fn position_before_qualifying(text: &str, sent: &str, position: usize) -> Option<usize> {
     let (byte, _) = sent.char_indices().nth(position.checked_sub(1)?)?;
-    let (written, forwarded) = (tokens(text), tokens(sent));
+    let (written, forwarded) = (token_ranges(text), token_ranges(sent));
     let word = |of: &'_ str, token: Option<&Range<usize>>| {
         token.and_then(|it| of.get(it.clone())).map(str::to_owned)
     };
@@ -69,7 +69,7 @@ pub fn position_before_qualifying(text: &str, sent: &str, position: usize) -> Op
 }
 
 /// Returns the byte offsets of the relation names in the DROP or COMMENT that `tokens` start with.
-fn listed_names(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
+fn listed_name_offsets(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
     let is = |at: usize, known: &str| {
         let word = tokens.get(at).and_then(|it| text.get(it.clone()));
         word.is_some_and(|word| word.eq_ignore_ascii_case(known))
@@ -99,12 +99,12 @@ fn can_qualify(
 
 /// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
 /// changed the search path.
-pub(crate) fn is_path_unsure(resolver: &NameResolver<'_>) -> bool {
+pub(crate) fn path_may_have_changed(resolver: &NameResolver<'_>) -> bool {
     resolver.catalog.base().may_set_path_unseen() && !resolver.names.hints.has_own_path
 }
 
 /// Records that the name at `location` is in `schema`, unless that is empty.
-pub(crate) fn at(
+pub(crate) fn add_qualifier(
     resolver: &mut NameResolver<'_>,
     location: i32,
     schema: &str,
@@ -115,7 +115,7 @@ pub(crate) fn at(
         && !schema.is_empty()
         && can_qualify(resolver, script, clause)
     {
-        resolver.qualified.names.insert(location, schema.to_owned());
+        resolver.qualifiers.names.insert(location, schema.to_owned());
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn at(
 pub(crate) fn refuse_numbered_temporary(collector: &mut FactCollector, schema: &str) {
     if schema.starts_with("pg_temp") && schema != "pg_temp" {
         let why = format!("{schema} may not be this session's temporary schema; write pg_temp");
-        collector.opaque(OpaqueReason::Session(why));
+        collector.mark_opaque(OpaqueReason::Session(why));
     }
 }
 
@@ -136,11 +136,11 @@ pub(crate) fn is_name_in_use(
 ) -> bool {
     resolver.catalog.relations().any(|it| it.name == name)
         || resolver.names.temp_relations.iter().any(|it| it == name)
-        || script.made.get("", name, None).is_some()
+        || script.created.get("", name, None).is_some()
 }
 
 /// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
-pub(crate) fn listed_object(
+pub(crate) fn qualify_listed_object(
     resolver: &mut NameResolver<'_>,
     index: usize,
     kind: pb::ObjectType,
@@ -160,7 +160,7 @@ pub(crate) fn listed_object(
             | T::ObjectRule
     );
     let is_temporary = |name| {
-        let name = parse::string(name).unwrap_or_default();
+        let name = parse::as_string(name).unwrap_or_default();
         resolver.names.resolve(resolver.catalog, "", name) == ResolvedRelation::Temporary
     };
     let name = match list.items.as_slice() {
@@ -170,28 +170,28 @@ pub(crate) fn listed_object(
         [name, _] if is_part => name,
         _ => return None,
     };
-    let name = parse::string(name).unwrap_or_default();
+    let name = parse::as_string(name).unwrap_or_default();
     let found = resolver.names.resolve(resolver.catalog, "", name);
-    if found == ResolvedRelation::Temporary && script.made("", name, resolver).is_some() {
-        collector.meaning_changed(name);
+    if found == ResolvedRelation::Temporary && script.find_created("", name, resolver).is_some() {
+        collector.record_stale_name(name);
     }
     // A name that means nothing now must not reach a relation that is outside the path.
     let is_elsewhere = found == ResolvedRelation::Unknown
-        && script.made("", name, resolver).is_none()
+        && script.find_created("", name, resolver).is_none()
         && is_name_in_use(resolver, name, script);
     let schema = match resolver.names.creation_schema() {
         "" if is_elsewhere => Some("pg_temp".to_owned()),
         first if is_elsewhere => Some(first.to_owned()),
-        _ => schema_of(resolver, name, found, script),
+        _ => resolved_schema(resolver, name, found, script),
     };
     let schema = schema.filter(|_| can_qualify(resolver, script, clause))?;
-    resolver.qualified.listed.insert((collector.facts.statements, index), schema.clone());
+    resolver.qualifiers.listed.insert((collector.facts.statements, index), schema.clone());
     Some(schema)
 }
 
 /// Qualifies a function name if another search path could find another function. Returns the
 /// functions that the call may still reach under such a path, because its overloads are in several schemas.
-pub(crate) fn function(
+pub(crate) fn qualify_function(
     resolver: &mut NameResolver<'_>,
     name: &str,
     location: i32,
@@ -199,12 +199,15 @@ pub(crate) fn function(
     clause: &ClauseContext,
 ) -> Vec<u32> {
     let catalog = resolver.catalog;
-    let is_on_path = |schema: &str| resolver.names.path().any(|it| it == schema);
+    let is_on_path = |schema: &str| resolver.names.effective_path().any(|it| it == schema);
     // PostgreSQL never looks for a function in a temporary schema.
     let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
     let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
     let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
-    if elsewhere.is_empty() || resolver.in_view() || (clause.in_body && !is_path_unsure(resolver)) {
+    if elsewhere.is_empty()
+        || resolver.in_view()
+        || (clause.in_body && !path_may_have_changed(resolver))
+    {
         return Vec::new();
     }
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
@@ -213,20 +216,20 @@ pub(crate) fn function(
         return elsewhere;
     }
     // A name that the catalog does not list on the path is a built-in, or it does not exist.
-    at(resolver, location, schemas.first().unwrap_or(&"pg_catalog"), script, clause);
+    add_qualifier(resolver, location, schemas.first().unwrap_or(&"pg_catalog"), script, clause);
     Vec::new()
 }
 
 /// Returns the schema that an unqualified name resolved to. Returns `None` if it is unknown, or if
 /// an earlier statement may have given the name to a new relation.
-fn schema_of(
+fn resolved_schema(
     resolver: &NameResolver<'_>,
     name: &str,
     found: ResolvedRelation<'_>,
     script: &ScriptEffects,
 ) -> Option<String> {
-    match (found, script.made("", name, resolver)) {
-        (ResolvedRelation::Unknown, _) => script.made_schema(name, resolver),
+    match (found, script.find_created("", name, resolver)) {
+        (ResolvedRelation::Unknown, _) => script.schema_of_created(name, resolver),
         (_, Some(_)) => None,
         (ResolvedRelation::Temporary, None) => Some("pg_temp".to_owned()),
         (ResolvedRelation::Relation(found), None) => Some(found.schema.clone()),
@@ -236,7 +239,7 @@ fn schema_of(
 
 impl NameResolver<'_> {
     /// Records the schema that a relation name resolved to.
-    pub(crate) fn settle_name(
+    pub(crate) fn qualify_relation(
         &mut self,
         relation: &pb::RangeVar,
         found: ResolvedRelation<'_>,
@@ -252,39 +255,43 @@ impl NameResolver<'_> {
         if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
             refuse_numbered_temporary(collector, &relation.schemaname);
         }
-        let schema = if is_qualified { None } else { schema_of(self, name, found, script) };
+        let schema = if is_qualified { None } else { resolved_schema(self, name, found, script) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
-        self.qualified.temporary_uses += usize::from(is_temporary);
+        self.qualifiers.temporary_uses += usize::from(is_temporary);
         let Some(schema) = schema else { return };
         if !clause.in_body {
-            return at(self, relation.location, &schema, script, clause);
+            return add_qualifier(self, relation.location, &schema, script, clause);
         }
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
         let count = self.catalog.base().relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
-        if is_ambiguous && (is_temporary || !self.names.is_first(&schema) || is_path_unsure(self)) {
-            collector.meaning_changed(name);
+        if is_ambiguous
+            && (is_temporary
+                || !self.names.is_safe_from_shadowing(&schema)
+                || path_may_have_changed(self))
+        {
+            collector.record_stale_name(name);
         }
     }
 }
 
 impl PendingQualifiers {
     /// Returns all qualifiers by their byte offsets in `text`. Fails if one has no known place.
-    pub(crate) fn places(
+    pub(crate) fn into_offsets(
         self,
         text: &str,
         tree: &pb::ParseResult,
     ) -> Result<SchemaQualifiers, OpaqueReason> {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut places = self.names;
-        let tokens = if self.listed.is_empty() { Vec::new() } else { tokens(text) };
+        let tokens = if self.listed.is_empty() { Vec::new() } else { token_ranges(text) };
         let (mut scanned, mut names) = (0, Vec::new());
         for ((statement, name), schema) in self.listed {
             if statement != scanned {
                 let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
                 let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
                 let first = tokens.partition_point(|token| Some(token.start) < start);
-                names = listed_names(text, tokens.get(first..).unwrap_or_default());
+                names = listed_name_offsets(text, tokens.get(first..).unwrap_or_default());
                 scanned = statement;
             }
             places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
@@ -306,11 +313,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_are_those_of_the_original_text() {
+    fn error_positions_map_back_to_the_unqualified_sql() {
         let text = r"SELECT 'é', 'a\', m.nothing FROM mine m, app.other, third WHERE nowhere = 1";
         let places =
             ["mine", "third"].map(|name| (text.find(name).expect("there"), "pg_temp".into()));
-        let sent = crate::with_escape_strings(&written(text, &places.into())).expect("changed");
+        let sent =
+            crate::with_escape_strings(&insert_qualifiers(text, &places.into())).expect("changed");
         let at =
             |text: &str, word: &str| text[..text.find(word).expect("there")].chars().count() + 1;
         let before = |word| position_before_qualifying(text, &sent, at(&sent, word));
@@ -321,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_a_drop_or_comment_are_found() {
+    fn relation_names_are_located_in_drop_and_comment() {
         for (text, names) in [
             ("DROP TABLE a", "a"),
             ("drop table if exists a, /* , */ \"B\"\"c\" CASCADE; SELECT 2, 3", "a|\"B\"\"c\""),
@@ -333,7 +341,7 @@ mod tests {
             ("COMMENT ON COLUMN a.b IS NULL", "a.b"),
             ("COMMENT ON CONSTRAINT c ON a IS NULL", "a"),
         ] {
-            let found: Vec<&str> = listed_names(text, &tokens(text))
+            let found: Vec<&str> = listed_name_offsets(text, &token_ranges(text))
                 .into_iter()
                 .map(|at| text[at..].split([',', ' ', ';']).next().expect("a word"))
                 .collect();

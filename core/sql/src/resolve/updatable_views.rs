@@ -17,7 +17,7 @@ use crate::analyzer::{
 use crate::mask_sql::mask;
 use crate::names::scope::all_columns;
 use crate::names::search_path::{NameContext, ResolvedRelation};
-use crate::syntax_tree::nodes::alias_of;
+use crate::syntax_tree::nodes::alias_and_columns;
 use crate::syntax_tree::{limits, parse};
 
 /// The base relation of a simple view, and the base column of each view column.
@@ -29,7 +29,7 @@ pub(crate) struct ViewBase {
 
 impl ViewBase {
     /// Returns the base columns of the columns `names` of `view`.
-    pub(crate) fn columns_of(&self, view: &Relation, names: &[String]) -> Vec<String> {
+    pub(crate) fn base_columns(&self, view: &Relation, names: &[String]) -> Vec<String> {
         let at = |name: &String| view.columns.iter().position(|c| c.name == *name);
         let below = |name| self.columns.get(at(name)?)?.clone();
         names.iter().filter_map(below).collect()
@@ -38,22 +38,22 @@ impl ViewBase {
 
 impl DmlAnalyzer<'_, '_> {
     /// Records the writes to the base relation that result from writing `columns` of a view.
-    pub(crate) fn write_below(&mut self, view: &Relation, columns: &[String]) {
-        self.walk.follow_view(view);
+    pub(crate) fn record_base_writes(&mut self, view: &Relation, columns: &[String]) {
+        self.walk.record_view_reads(view);
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         if resolver.too_deep {
             return;
         }
-        let Some(below) = resolver.below(view, script, collector, clause) else {
-            return self.walk.write_all_below(view);
+        let Some(below) = resolver.find_view_base(view, script, collector, clause) else {
+            return self.walk.record_all_base_writes(view);
         };
-        let named = if clause.removing {
+        let named = if clause.deletes_rows {
             all_columns(Some(&below.base))
         } else {
-            below.columns_of(view, columns)
+            below.base_columns(view, columns)
         };
         resolver.view_depth += 1;
-        self.walk.write(&below.base, &named, below.only);
+        self.walk.record_write(&below.base, &named, below.only);
         self.walk.resolver.view_depth -= 1;
     }
 
@@ -62,11 +62,11 @@ impl DmlAnalyzer<'_, '_> {
     pub(crate) fn masks_of_target(&mut self, relation: &Relation) -> BTreeMap<String, ColumnMask> {
         let Analyzer { resolver, rewriter, .. } = self.walk;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
-        let mut found = mask::of(resolver.catalog, masks, relation, false);
+        let mut found = mask::for_relation(resolver.catalog, masks, relation, false);
         let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
         if let Some(below) = goes_on
             .then(|| {
-                self.walk.resolver.below(
+                self.walk.resolver.find_view_base(
                     relation,
                     &mut self.walk.script,
                     &mut self.walk.collector,
@@ -87,28 +87,29 @@ impl DmlAnalyzer<'_, '_> {
 
     /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,
     /// and the view's row filter must not use masked columns.
-    pub(crate) fn may_look_below(&mut self, view: &Relation, columns: &[String]) -> bool {
+    pub(crate) fn view_write_may_read(&mut self, view: &Relation, columns: &[String]) -> bool {
         let Analyzer { resolver, script, collector, code, rewriter, clause, .. } = self.walk;
         let Some(masks) = rewriter.masks else { return true };
         let Some(below) = resolver
-            .below(view, script, collector, clause)
+            .find_view_base(view, script, collector, clause)
             .filter(|below| below.base.definition.is_none())
         else {
             return false;
         };
-        let masked = mask::of(resolver.catalog, masks, &below.base, false);
+        let masked = mask::for_relation(resolver.catalog, masks, &below.base, false);
         let is_open = |name: &String| {
             let at = view.columns.iter().position(|column| column.name == *name);
             let base = at.and_then(|at| below.columns.get(at)?.as_ref());
             base.is_some_and(|base| !masked.contains_key(base))
         };
         columns.iter().all(is_open)
-            && rows_of(view).is_some_and(|rows| !resolver.view_reaches(&rows, masks, code))
+            && view_without_columns(view)
+                .is_some_and(|rows| !resolver.view_exposes_masked(&rows, masks, code))
     }
 }
 
 impl NameResolver<'_> {
-    pub(crate) fn below(
+    pub(crate) fn find_view_base(
         &mut self,
         view: &Relation,
         script: &mut ScriptEffects,
@@ -130,7 +131,7 @@ impl NameResolver<'_> {
         script.names_changed = changed;
         self.names = names;
         let ResolvedRelation::Relation(base) = found else { return None };
-        let (_, renames) = alias_of(from.alias.as_ref());
+        let (_, renames) = alias_and_columns(from.alias.as_ref());
         let columns = select.target_list.iter().map(|t| base_column(t, base, &renames)).collect();
         Some(ViewBase { base: base.clone(), only: !from.inh, columns })
     }
@@ -143,7 +144,7 @@ fn base_column(target: &Node, base: &Relation, renames: &[String]) -> Option<Str
     else {
         return None;
     };
-    let name = parse::string(fields.last()?)?;
+    let name = parse::as_string(fields.last()?)?;
     let found = match renames.iter().position(|r| r == name) {
         Some(at) => base.columns.get(at),
         None => base.columns.iter().skip(renames.len()).find(|c| c.name == name),
@@ -152,7 +153,7 @@ fn base_column(target: &Node, base: &Relation, renames: &[String]) -> Option<Str
 }
 
 /// Returns a copy of `view` that selects the same rows but none of their columns.
-fn rows_of(view: &Relation) -> Option<Relation> {
+fn view_without_columns(view: &Relation) -> Option<Relation> {
     let mut tree = parse::parse(view.definition.as_deref()?).ok()?;
     let [pb::RawStmt { stmt: Some(statement), .. }] = tree.stmts.as_mut_slice() else {
         return None;

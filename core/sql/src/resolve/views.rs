@@ -15,14 +15,14 @@ const VIEW_EXPANSIONS_MAX: usize = 256;
 
 impl Analyzer<'_> {
     /// Records the reads of a view's definition.
-    pub(crate) fn follow_view(&mut self, view: &Relation) {
+    pub(crate) fn record_view_reads(&mut self, view: &Relation) {
         let Some(definition) = &view.definition else { return };
         // System views are known. Their sensitive columns are listed in `system_catalogs`.
         if view.is_system() || !self.resolver.views_seen.insert(view.oid) {
             return;
         }
         if let Err(reason) = self.expand_view(view, definition) {
-            self.collector.opaque(reason);
+            self.collector.mark_opaque(reason);
         }
     }
 
@@ -41,7 +41,7 @@ impl Analyzer<'_> {
             )));
         }
         let levels = crate::syntax_tree::limits::check(definition)?;
-        if !parse::fits_here(levels + crate::REWRITE_LEVELS) {
+        if !parse::fits_on_stack(levels + crate::REWRITE_LEVELS) {
             resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }
@@ -56,7 +56,7 @@ impl Analyzer<'_> {
         let ctes = std::mem::take(&mut resolver.ctes);
         let changed = std::mem::replace(&mut script.names_changed, false);
         resolver.view_depth += 1;
-        self.select_stmt(&mut select);
+        self.analyze_select(&mut select);
         let Self { resolver, script, .. } = self;
         resolver.view_depth -= 1;
         script.names_changed = changed;
@@ -69,27 +69,31 @@ impl Analyzer<'_> {
 
 impl NameResolver<'_> {
     /// Returns true if a view may expose masked columns of its base relations.
-    pub(crate) fn view_reaches(
+    pub(crate) fn view_exposes_masked(
         &self,
         view: &Relation,
         masks: &ColumnMasks,
         code: &CodeTracker,
     ) -> bool {
-        let facts = self.facts_below(view, code);
-        !facts.opaque.is_empty() || mask::touched(self.catalog, masks, &facts)
+        let facts = self.view_definition_facts(view, code);
+        !facts.opaque.is_empty() || mask::reads_masked_column(self.catalog, masks, &facts)
     }
 
     /// Analyses a view's definition. The result decides whether the view runs without a rewrite, so every name counts with all
     /// of its possible meanings.
-    pub(crate) fn facts_below(&self, view: &Relation, code: &CodeTracker) -> StatementFacts {
+    pub(crate) fn view_definition_facts(
+        &self,
+        view: &Relation,
+        code: &CodeTracker,
+    ) -> StatementFacts {
         let mut below = Analyzer::new(self.catalog, &self.names, None);
         below.resolver.counts_all_meanings = true;
         below.code.bodies.session.clone_from(&code.bodies.session);
-        below.follow_view(view);
-        below.implicit().settle();
+        below.record_view_reads(view);
+        below.implicit().record_implicit_code();
         let mut facts = below.into_facts();
         if view.kind == writ_model::RelationKind::MaterializedView {
-            let more = self.read_when_filled(&facts);
+            let more = self.possible_refresh_reads(&facts);
             facts.reads.extend(more);
         }
         facts

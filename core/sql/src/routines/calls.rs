@@ -7,16 +7,16 @@ use writ_model::{OpaqueReason, StatementKind};
 
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::builtin_functions::{
-    self, FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted,
+    self, FunctionDisclosure, is_system_schema, is_untrusted, runs_dynamic_sql,
 };
 use crate::hints::{ParameterValues, UNBOUND_SETTING};
-use crate::mask_sql::mask::{self, quoted};
+use crate::mask_sql::mask::{self, quote_ident};
 use crate::names::scope::{ColumnLookup, RangeSource};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
 use crate::routines::named_relations;
 use crate::statements::{guardrails, persisted_reads, settings};
-use crate::syntax_tree::nodes::is_fixed;
+use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
@@ -30,101 +30,110 @@ const POPULATING: &[&str] = &[
 ];
 
 /// Returns true if a function builds rows of the type of its first argument.
-pub(crate) fn makes_rows(name: &str) -> bool {
+pub(crate) fn is_record_populator(name: &str) -> bool {
     POPULATING.contains(&name)
 }
 
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
-    pub(crate) fn call(&mut self, call: &mut pb::FuncCall) {
+    pub(crate) fn analyze_call(&mut self, call: &mut pb::FuncCall) {
         if !self.resolver.in_view() && !self.clause.in_body {
-            self.code.seen.calls.insert(call.location);
+            self.code.implicit_uses.calls.insert(call.location);
         }
         let name = parse::strings(&call.funcname);
         let value = match (name.as_slice(), call.args.as_slice()) {
             ([_], [value]) => Some(value),
             _ => None,
         };
-        self.function_name(&name, value);
+        self.record_call(&name, value);
         if let [name] = name.as_slice() {
-            qualify::function(&mut self.resolver, name, call.location, &self.script, &self.clause)
-                .into_iter()
-                .for_each(|oid| self.implicit().run(oid));
+            qualify::qualify_function(
+                &mut self.resolver,
+                name,
+                call.location,
+                &self.script,
+                &self.clause,
+            )
+            .into_iter()
+            .for_each(|oid| self.implicit().record_user_call(oid));
         }
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         if clause.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
             let sequence =
-                call.args.first().and_then(parse::constant).filter(|it| !it.contains('.'));
-            let sequence = sequence.map(named_relations::identifier);
+                call.args.first().and_then(parse::string_constant).filter(|it| !it.contains('.'));
+            let sequence = sequence.map(named_relations::normalize_identifier);
             if let Some(shadowed) = sequence.filter(|it| resolver.names.temp_relations.contains(it))
             {
-                collector.meaning_changed(&shadowed);
+                collector.record_stale_name(&shadowed);
             }
         }
         // Constant arguments take one lock, however many rows there are.
-        if !call.args.iter().all(is_fixed) {
-            collector.advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
+        if !call.args.iter().all(is_const_or_param) {
+            collector.check_advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
         }
-        let kept = name.last().is_some_and(|name| persisted_reads::calls(name, &call.args));
-        collector.keeps_rows(kept, clause);
+        let kept =
+            name.last().is_some_and(|name| persisted_reads::call_persists_data(name, &call.args));
+        collector.record_persisted_rows(kept, clause);
         if name.last().is_some_and(|n| n == "set_config") {
-            collector.set_config(&call.args, resolver, script, clause);
+            collector.analyze_set_config(&call.args, resolver, script, clause);
         }
         if name.last().is_some_and(|n| n == "current_setting") {
-            collector.current_setting(&mut call.args, resolver, rewriter, clause);
+            collector.analyze_current_setting(&mut call.args, resolver, rewriter, clause);
         }
         call.children(self);
-        if name.last().is_some_and(|name| makes_rows(name)) {
-            self.resolver.name_type_of_row(call.args.first_mut());
+        if name.last().is_some_and(|name| is_record_populator(name)) {
+            self.resolver.cast_to_row_type(call.args.first_mut());
         }
     }
 
     /// Records a call of the function `name`. `value` is its only argument, if it has exactly one.
     /// The call may then be a column reference or a cast.
-    pub(crate) fn function_name(&mut self, name: &[String], value: Option<&pg_query::Node>) {
+    pub(crate) fn record_call(&mut self, name: &[String], value: Option<&pg_query::Node>) {
         let Self { resolver, script, collector, code, clause, .. } = self;
         let (schema, name) = match name {
             [name] => ("", name.as_str()),
             [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
-            _ => return collector.opaque(OpaqueReason::UnknownNode("a function name".into())),
+            _ => return collector.mark_opaque(OpaqueReason::UnknownNode("a function name".into())),
         };
-        collector.by_name(name, resolver, script, clause);
-        code.see_call(name, resolver);
+        collector.record_name_effects(name, resolver, script, clause);
+        code.record_possible_cast(name, resolver);
         let reached = resolver.user_functions(schema, name, script);
         for function in &reached {
-            self.implicit().run(*function);
+            self.implicit().record_user_call(*function);
         }
         match reached.first() {
             Some(_) => {}
             None if !is_system_schema(schema) => {
                 self.collector.facts.functions.insert(format!("{schema}.{name}"));
-                self.collector.opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
+                self.collector
+                    .mark_opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
             }
-            None => self.collector.system_function(schema, name, value, &mut self.resolver),
+            None => self.collector.record_builtin_call(schema, name, value, &mut self.resolver),
         }
     }
 
     /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
-    pub(crate) fn attribute_call(&mut self, name: &str) -> bool {
+    pub(crate) fn record_attribute_call(&mut self, name: &str) -> bool {
         let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
         // A type name in this position is a cast.
-        code.see_call(name, resolver);
+        code.record_possible_cast(name, resolver);
         if name == "current_setting" {
-            collector.current_setting(&mut [], resolver, rewriter, clause);
+            collector.analyze_current_setting(&mut [], resolver, rewriter, clause);
         }
-        let is_made = script.made_functions.contains(name);
+        let is_made = script.created_functions.contains(name);
         let is_builtin =
             resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
         if is_made || is_builtin || !self.resolver.user_functions("", name, &self.script).is_empty()
         {
-            self.function_name(&[name.to_owned()], None);
-            self.collector.advisory_lock(name, &mut self.resolver, &self.clause);
-            self.collector.keeps_rows(builtin_functions::carries_away(name), &self.clause);
+            self.record_call(&[name.to_owned()], None);
+            self.collector.check_advisory_lock(name, &mut self.resolver, &self.clause);
+            self.collector
+                .record_persisted_rows(builtin_functions::exposes_arguments(name), &self.clause);
             return true;
         }
         let Self { resolver, script, collector, clause, .. } = self;
-        if !resolver.lists_functions() {
-            collector.by_name(name, resolver, script, clause);
+        if !resolver.catalog_has_builtins() {
+            collector.record_name_effects(name, resolver, script, clause);
         }
         false
     }
@@ -133,45 +142,46 @@ impl Analyzer<'_> {
 impl NameResolver<'_> {
     /// Casts a whole-row argument back to its relation's row type if a subselect has replaced the
     /// relation, as in `json_populate_record(t, …)`.
-    fn name_type_of_row(&mut self, row: Option<&mut pg_query::Node>) {
+    fn cast_to_row_type(&mut self, row: Option<&mut pg_query::Node>) {
         let Some(row) = row else { return };
         let Some(NodeEnum::ColumnRef(named)) = &row.node else { return };
         let entry = match parse::strings(&named.fields).as_slice() {
-            [alias] => self.sole_row(alias),
+            [alias] => self.whole_row_entry(alias),
             _ => None,
         };
-        let Some(entry) = entry.filter(|entry| entry.replaced && entry.places.is_empty()) else {
+        let Some(entry) = entry.filter(|entry| entry.replaced && entry.system_columns.is_empty())
+        else {
             return;
         };
         if let RangeSource::Relation { schema, name, .. } = &entry.source {
-            let [alias, schema, name] = [&entry.alias, schema, name].map(|name| quoted(name));
-            row.node = mask::expression(&format!("ROW({alias}.*)::{schema}.{name}"));
+            let [alias, schema, name] = [&entry.alias, schema, name].map(|name| quote_ident(name));
+            row.node = mask::parse_expression(&format!("ROW({alias}.*)::{schema}.{name}"));
         }
     }
 
     /// Returns true if `name(row)` means `row.name`, which PostgreSQL tries before it looks for
     /// functions. Anything else is a call, possibly of a function that was just created.
-    fn is_column_of(&mut self, name: &str, row: &pg_query::Node) -> bool {
+    fn is_column_access(&mut self, name: &str, row: &pg_query::Node) -> bool {
         let Some(NodeEnum::ColumnRef(row)) = &row.node else { return false };
         let entry = match parse::strings(&row.fields).as_slice() {
-            [alias] => self.entry(None, alias),
+            [alias] => self.nearest_entry(None, alias),
             _ => None,
         };
         entry.is_some_and(|entry| {
-            !matches!(entry.hit(name), ColumnLookup::None | ColumnLookup::Maybe)
+            !matches!(entry.look_up_column(name), ColumnLookup::None | ColumnLookup::Maybe)
         })
     }
 
     /// Returns true if a type of this name exists, so that `name(value)` is a cast. Base types are
     /// recognised by their input functions.
-    pub(crate) fn is_type(&self, name: &str) -> bool {
+    pub(crate) fn is_type_name(&self, name: &str) -> bool {
         let catalog = self.catalog;
         let last = |full: &str| full.rsplit('.').next().is_some_and(|last| last == name);
         let reads =
             |suffix: &str| catalog.functions_named(&format!("{name}{suffix}")).next().is_some();
         reads("_in")
             || reads("in")
-            || catalog.behind().domains.iter().any(|domain| last(&domain.name))
+            || catalog.implicit_code().domains.iter().any(|domain| last(&domain.name))
             || catalog
                 .relations()
                 .any(|r| r.name == name || r.columns.iter().any(|c| last(&c.type_name)))
@@ -179,7 +189,7 @@ impl NameResolver<'_> {
 
     /// Returns true if the snapshot includes the built-in functions. It has all of them if it has
     /// `count`.
-    pub(crate) fn lists_functions(&self) -> bool {
+    pub(crate) fn catalog_has_builtins(&self) -> bool {
         self.catalog.functions_named("count").any(|f| is_system_schema(&f.schema))
     }
 
@@ -188,7 +198,7 @@ impl NameResolver<'_> {
         if self.catalog.functions_named(name).next().is_none() {
             return Vec::new();
         }
-        let path: Vec<&str> = self.names.path().collect();
+        let path: Vec<&str> = self.names.effective_path().collect();
         let reaches = |f: &&writ_model::Function| {
             let user = f.oid >= FIRST_USER_OID || !is_system_schema(&f.schema);
             let visible = if schema.is_empty() {
@@ -208,7 +218,7 @@ impl FactCollector {
     ///
     /// Only the built-in view is known to have one row per name and an exact comparison. Another
     /// relation of that name may contain anything.
-    pub(crate) fn pins_setting(
+    pub(crate) fn selected_setting_name(
         &mut self,
         select: &pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
@@ -224,20 +234,20 @@ impl FactCollector {
             return None;
         };
         // Built-in operators take precedence, unless the path lists another schema first.
-        let first = resolver.names.path().find(|schema| !schema.starts_with("pg_temp"));
+        let first = resolver.names.effective_path().find(|schema| !schema.starts_with("pg_temp"));
         let equal = parse::strings(&condition.name) == ["="] && first == Some("pg_catalog");
         let Some(NodeEnum::ColumnRef(column)) = &condition.lexpr.as_deref()?.node else {
             return None;
         };
         let named = parse::strings(&column.fields) == ["name"];
-        let setting = condition.rexpr.as_deref().and_then(parse::constant)?;
+        let setting = condition.rexpr.as_deref().and_then(parse::string_constant)?;
         let may_be = equal && named && from.relname == "pg_settings" && from.alias.is_none();
-        (may_be && self.is_of_server(from, resolver, script, clause))
+        (may_be && self.is_system_relation(from, resolver, script, clause))
             .then(|| setting.to_ascii_lowercase())
     }
 
     /// Returns true if a name refers to a system relation, and not to a CTE or a user's relation.
-    fn is_of_server(
+    fn is_system_relation(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &mut NameResolver<'_>,
@@ -255,7 +265,7 @@ impl FactCollector {
     }
 
     /// Analyses `set_config(name, value, local)` like SET.
-    fn set_config(
+    fn analyze_set_config(
         &mut self,
         args: &[pg_query::Node],
         resolver: &NameResolver<'_>,
@@ -268,7 +278,7 @@ impl FactCollector {
             _ => false,
         };
         let pinned = clause.pinned_setting.clone().filter(|_| by_name);
-        let written = args.first().and_then(settings::written_name);
+        let written = args.first().and_then(settings::constant_setting_name);
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
         let parameter = match args.first().and_then(|it| it.node.as_ref()) {
             Some(NodeEnum::ParamRef(it)) if !named && !clause.in_body && !resolver.in_view() => {
@@ -279,7 +289,7 @@ impl FactCollector {
         let bound = match (parameter, &resolver.names.hints.parameters) {
             (Some(_), ParameterValues::Unbound) => {
                 self.facts.settings.insert(UNBOUND_SETTING.to_owned());
-                return self.kind(StatementKind::Set, clause);
+                return self.add_kind(StatementKind::Set, clause);
             }
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
@@ -287,22 +297,22 @@ impl FactCollector {
         match written.or(pinned).or(bound) {
             Some(setting) if !named => {
                 if guardrails::is_access_mode(&setting) {
-                    self.effect(SessionEffect::ReadWrite);
+                    self.add_effect(SessionEffect::ReadWrite);
                 }
-                self.setting(&setting, script, clause);
-                self.guard_charset(&setting, args.get(1).and_then(parse::constant));
+                self.record_setting_change(&setting, script, clause);
+                self.guard_charset(&setting, args.get(1).and_then(parse::string_constant));
             }
             // A newer catalog would not help, so this is not a reason about the session.
             None if parameter.is_some() => {
-                self.names_change(script);
-                self.opaque(OpaqueReason::UnknownNode(
+                self.invalidate_names(script);
+                self.mark_opaque(OpaqueReason::UnknownNode(
                     "set_config with a parameter that is no setting's name, or beside a table,"
                         .into(),
                 ));
             }
             _ => {
-                self.names_change(script);
-                self.opaque(OpaqueReason::Session(
+                self.invalidate_names(script);
+                self.mark_opaque(OpaqueReason::Session(
                     "set_config with a setting name that is not a constant".into(),
                 ));
             }
@@ -310,29 +320,29 @@ impl FactCollector {
     }
 
     /// Records that a setting changes.
-    pub(crate) fn setting(
+    pub(crate) fn record_setting_change(
         &mut self,
         setting: &str,
         script: &mut ScriptEffects,
         clause: &ClauseContext,
     ) {
-        self.guard_change(setting);
+        self.guard_gateway_setting(setting);
         self.facts.settings.insert(setting.to_owned());
-        match settings::meaning(setting) {
-            settings::SettingEffect::Harmless => self.kind(StatementKind::Set, clause),
+        match settings::classify_setting(setting) {
+            settings::SettingEffect::Harmless => self.add_kind(StatementKind::Set, clause),
             settings::SettingEffect::Names => {
-                self.kind(StatementKind::Set, clause);
-                self.names_change(script);
+                self.add_kind(StatementKind::Set, clause);
+                self.invalidate_names(script);
             }
             settings::SettingEffect::Role => {
-                self.kind(StatementKind::SetRole, clause);
-                self.names_change(script);
+                self.add_kind(StatementKind::SetRole, clause);
+                self.invalidate_names(script);
             }
-            settings::SettingEffect::Server => self.kind(StatementKind::Server, clause),
+            settings::SettingEffect::Server => self.add_kind(StatementKind::Server, clause),
         }
     }
 
-    fn system_function(
+    fn record_builtin_call(
         &mut self,
         schema: &str,
         name: &str,
@@ -340,11 +350,11 @@ impl FactCollector {
         resolver: &mut NameResolver<'_>,
     ) {
         let is_there = resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if resolver.lists_functions() && !is_there {
-            if !value
-                .is_some_and(|value| resolver.is_column_of(name, value) || resolver.is_type(name))
-            {
-                self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
+        if resolver.catalog_has_builtins() && !is_there {
+            if !value.is_some_and(|value| {
+                resolver.is_column_access(name, value) || resolver.is_type_name(name)
+            }) {
+                self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
             }
             return;
         }
@@ -354,30 +364,30 @@ impl FactCollector {
 
     /// Records what a function's unqualified name implies, even if user-defined functions share
     /// that name.
-    fn by_name(
+    fn record_name_effects(
         &mut self,
         name: &str,
         resolver: &NameResolver<'_>,
         script: &ScriptEffects,
         clause: &ClauseContext,
     ) {
-        if is_dynamic(name) {
-            self.opaque(OpaqueReason::DynamicSql(name.to_owned()));
+        if runs_dynamic_sql(name) {
+            self.mark_opaque(OpaqueReason::DynamicSql(name.to_owned()));
         }
         if name == "setval" {
             // ALTER SEQUENCE … RESTART by another name.
-            self.kind(StatementKind::Alter, clause);
+            self.add_kind(StatementKind::Alter, clause);
         }
-        if is_untrusted(name) || script.made_functions.contains(name) {
-            self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
+        if is_untrusted(name) || script.created_functions.contains(name) {
+            self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
         }
-        match builtin_functions::tells(resolver.catalog, name) {
+        match builtin_functions::classify_disclosure(resolver.catalog, name) {
             FunctionDisclosure::Nothing => {}
             FunctionDisclosure::Work => {
                 self.facts.functions.insert(format!("pg_catalog.{name}"));
             }
             FunctionDisclosure::Unknown => {
-                self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()))
+                self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()))
             }
         }
     }

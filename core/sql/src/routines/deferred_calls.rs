@@ -16,7 +16,7 @@ use crate::syntax_tree::parse;
 /// only compute and read unmasked data. The set of functions was fixed when the statement was
 /// planned.
 #[must_use]
-pub fn code_may_run(
+pub fn are_functions_still_safe(
     facts: &StatementFacts,
     catalog: &Catalog,
     names: &NameContext,
@@ -26,7 +26,7 @@ pub fn code_may_run(
     let called =
         |name: &&String| !name.starts_with("pg_catalog.") && !opened.contains(&name.as_str());
     let called: BTreeSet<&String> = facts.functions.iter().filter(called).collect();
-    let judged = parse::with_stack("", 0, || {
+    let judged = parse::with_enough_stack("", 0, || {
         let changes = RelationChangeList::default();
         let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
         let mut known = BTreeSet::new();
@@ -39,12 +39,18 @@ pub fn code_may_run(
                     if vague {
                         None
                     } else {
-                        walk.code.trigger_code(None, text, names, &mut walk.resolver, &walk.script)
+                        walk.code.trigger_body_facts(
+                            None,
+                            text,
+                            names,
+                            &mut walk.resolver,
+                            &walk.script,
+                        )
                     }
                 }
-                _ => walk.code.harmless(function.oid, &mut walk.resolver, &walk.script),
+                _ => walk.code.facts_if_read_only(function.oid, &mut walk.resolver, &walk.script),
             };
-            if found.is_none_or(|found| mask::touched(catalog.into(), masks, &found)) {
+            if found.is_none_or(|found| mask::reads_masked_column(catalog.into(), masks, &found)) {
                 return Ok((!walk.resolver.too_deep).then_some(false));
             }
             known.insert(format!("{}.{}", function.schema, function.name));
@@ -56,5 +62,5 @@ pub fn code_may_run(
 
 fn uses_whole_rows(trigger_body: &str) -> bool {
     let parsed = plpgsql::parse(trigger_body, None);
-    parsed.is_none_or(|body| body.pieces.iter().any(plpgsql::uses_whole_rows))
+    parsed.is_none_or(|body| body.fragments.iter().any(plpgsql::uses_whole_rows))
 }

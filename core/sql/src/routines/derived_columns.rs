@@ -39,10 +39,11 @@ pub struct DerivedColumn {
 #[must_use]
 pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     // E3: a definition that does not fit the caller's stack must not go unread.
-    parse::on_large_stack(|| all(catalog)).unwrap_or_else(|_| all(catalog))
+    parse::on_large_stack(|| collect_derived_columns(catalog))
+        .unwrap_or_else(|_| collect_derived_columns(catalog))
 }
 
-fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
+fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     let mut found = BTreeSet::new();
     let behind = catalog.implicit_code();
     for d in behind.dependences.iter().filter(|d| d.column > 0) {
@@ -55,21 +56,27 @@ fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
     for hook in &behind.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
-                looked_up(&mut walk.code, hook, &mut found, &mut walk.resolver, &walk.script);
+                add_default_sources(
+                    &mut walk.code,
+                    hook,
+                    &mut found,
+                    &mut walk.resolver,
+                    &walk.script,
+                );
             }
-            HookEvent::Trigger => triggered(catalog, hook, &mut found),
+            HookEvent::Trigger => add_trigger_sources(catalog, hook, &mut found),
             _ => {}
         }
     }
     for relation in catalog.relations().iter().filter(|r| r.kind == RelationKind::MaterializedView)
     {
-        stored(catalog, relation, &mut found);
+        add_matview_sources(catalog, relation, &mut found);
     }
     found.into_iter().collect()
 }
 
 /// Adds the columns that a default's function reads.
-fn looked_up(
+fn add_default_sources(
     code: &mut CodeTracker,
     hook: &RelationHook,
     found: &mut BTreeSet<DerivedColumn>,
@@ -77,7 +84,7 @@ fn looked_up(
     script: &ScriptEffects,
 ) {
     let column = SourceColumn { relation: hook.relation, column: hook.column };
-    let Some(body) = code.harmless(hook.function, resolver, script) else { return };
+    let Some(body) = code.facts_if_read_only(hook.function, resolver, script) else { return };
     for read in &body.reads {
         let Some(relation) = resolver.catalog.relation_by_oid(read.oid) else { continue };
         for from in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
@@ -88,9 +95,10 @@ fn looked_up(
 }
 
 /// Adds the source columns of a materialized view.
-fn stored(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn>) {
+fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn>) {
     let Some(definition) = &view.definition else { return };
-    let Some((columns, _)) = lineage::of_definition(definition, catalog, ViewExpansion::Views)
+    let Some((columns, _)) =
+        lineage::trace_view_definition(definition, catalog, ViewExpansion::Views)
     else {
         return;
     };
@@ -104,7 +112,11 @@ fn stored(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn
     }
 }
 
-fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<DerivedColumn>) {
+fn add_trigger_sources(
+    catalog: &Catalog,
+    hook: &RelationHook,
+    found: &mut BTreeSet<DerivedColumn>,
+) {
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
     let at = |number: i16| SourceColumn { relation: relation.oid, column: number };
@@ -125,28 +137,34 @@ fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<Derive
     let Some(text) = catalog.function_body(hook.function).and_then(|b| b.body.as_deref()) else {
         return;
     };
-    let tokens = tokens(text);
+    let tokens = tokenize(text);
     let variables = declared_words(&tokens);
-    let all = named(catalog, relation, &tokens, &tokens);
+    let all = mentioned_columns(catalog, relation, &tokens, &tokens);
     let sources_of = |made_of: &[String]| match uses_variables(&variables, made_of) {
         true => all.clone(),
-        false => named(catalog, relation, made_of, made_of),
+        false => mentioned_columns(catalog, relation, made_of, made_of),
     };
     let (arguments, followed) = (hook.arguments.as_slice(), &FunctionWriteCache::default());
-    let code = TriggerBodyScan { catalog, own: relation, arguments, tokens: &tokens, followed };
-    for StoredColumns { columns, made_of, by_name } in code.stored() {
+    let code = TriggerBodyScan {
+        catalog,
+        trigger_table: relation,
+        arguments,
+        tokens: &tokens,
+        cache: followed,
+    };
+    for StoredColumns { columns, source_tokens: made_of, by_name } in code.written_columns() {
         // Keep only the trigger's own relation: another named relation may be the audit table
         // itself.
         let mut sources = sources_of(made_of);
         sources.retain(|from| from.relation == relation.oid);
         for column in columns.iter().filter(|column| column.relation != relation.oid) {
-            let namesake = namesake(catalog, *column, relation).filter(|_| by_name);
+            let namesake = same_named_column(catalog, *column, relation).filter(|_| by_name);
             let is_source = |from: &&SourceColumn| namesake.is_none_or(|only| **from == only);
             let pairs = sources.iter().filter(is_source);
             found.extend(pairs.map(|from| DerivedColumn { column: *column, from: *from }));
         }
     }
-    for TriggerAssignment { target, tokens: made_of } in assignments(&tokens) {
+    for TriggerAssignment { target, tokens: made_of } in assignments_to_new(&tokens) {
         let sources = sources_of(made_of);
         let targets =
             relation.columns.iter().filter(|c| target.is_none_or(|t| t == c.name.to_lowercase()));
@@ -158,14 +176,18 @@ fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<Derive
 }
 
 /// Returns the column of `own` that has the same name as `column`.
-fn namesake(catalog: &Catalog, column: SourceColumn, own: &Relation) -> Option<SourceColumn> {
+fn same_named_column(
+    catalog: &Catalog,
+    column: SourceColumn,
+    own: &Relation,
+) -> Option<SourceColumn> {
     let relation = catalog.relation_by_oid(column.relation)?;
     let name = &relation.columns.iter().find(|c| c.number == column.column)?.name;
     Some(SourceColumn { relation: own.oid, column: own.column(name)?.number })
 }
 
 /// The columns that `tokens` name, of `own` and of the relations that `around` names.
-fn named(
+fn mentioned_columns(
     catalog: &Catalog,
     own: &Relation,
     tokens: &[String],
@@ -173,7 +195,7 @@ fn named(
 ) -> BTreeSet<SourceColumn> {
     let words: BTreeSet<&str> = tokens.iter().map(String::as_str).collect();
     let relations: BTreeSet<&str> = around.iter().map(String::as_str).collect();
-    let whole = whole_row(tokens);
+    let whole = uses_whole_row(tokens);
     let mut found = BTreeSet::new();
     for relation in catalog.relations().iter().filter(|r| !r.is_system()) {
         let is_own = relation.oid == own.oid;
@@ -190,7 +212,7 @@ fn named(
 }
 
 /// Returns true if NEW or OLD is used as a whole row, other than in `RETURN NEW`.
-fn whole_row(tokens: &[String]) -> bool {
+fn uses_whole_row(tokens: &[String]) -> bool {
     tokens.iter().enumerate().any(|(at, token)| {
         let is_row = matches!(token.as_str(), "new" | "old");
         let next = tokens.get(at + 1).map(String::as_str);
@@ -222,7 +244,7 @@ struct TriggerAssignment<'a> {
 }
 
 /// Returns the statements that assign to NEW or to one of its columns.
-fn assignments(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
+fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
     let mut found = Vec::new();
     for statement in tokens.split(|t| t == ";") {
         let is = |at: usize, wanted: &str| statement.get(at).is_some_and(|t| t == wanted);
@@ -236,7 +258,7 @@ fn assignments(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
             let starts =
                 at == 0 || ["begin", "then", "else", "loop"].iter().any(|word| is(at - 1, word));
             let assigned = is(after, ":=") || (starts && is(after, "="));
-            let into = is_target(statement, at);
+            let into = is_into_target(statement, at);
             if assigned {
                 let tokens = statement.get(after + 1..).unwrap_or_default();
                 found.push(TriggerAssignment { target: field, tokens });
@@ -250,7 +272,7 @@ fn assignments(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
 
 /// Returns true if the token at `at` is a target of an INTO clause that receives a query's result.
 /// INSERT INTO does not count.
-fn is_target(statement: &[String], at: usize) -> bool {
+fn is_into_target(statement: &[String], at: usize) -> bool {
     let before = statement.get(..at).unwrap_or_default();
     let Some(into) = before.iter().rposition(|token| token == "into") else { return false };
     let stores = into.checked_sub(1).and_then(|at| before.get(at));
@@ -268,7 +290,7 @@ fn is_word(token: &str) -> bool {
 
 /// Splits a body into lower-case words and punctuation, with `:=` as one token. Quotes are dropped
 /// and the contents of strings count as words, because dynamic SQL names columns there.
-pub(crate) fn tokens(text: &str) -> Vec<String> {
+pub(crate) fn tokenize(text: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut word = String::new();
     for c in text.chars().chain(std::iter::once(' ')) {
@@ -292,42 +314,54 @@ pub(crate) fn tokens(text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn filled(text: &str) -> Vec<(Option<String>, String)> {
-        let tokens = tokens(text);
-        assignments(&tokens)
+    fn assignments_as_text(text: &str) -> Vec<(Option<String>, String)> {
+        let tokens = tokenize(text);
+        assignments_to_new(&tokens)
             .into_iter()
             .map(|a| (a.target.map(str::to_owned), a.tokens.join(" ")))
             .collect()
     }
 
     #[test]
-    fn assignments_to_new_are_found() {
+    fn trigger_assignments_to_the_new_row_are_found() {
         let own = |target: &str, made: &str| (Some(target.to_owned()), made.to_owned());
         assert_eq!(
-            filled("BEGIN NEW.a := lower(NEW.\"B\"); RETURN NEW; END"),
+            assignments_as_text("BEGIN NEW.a := lower(NEW.\"B\"); RETURN NEW; END"),
             [own("a", "lower ( new . b )")]
         );
-        assert_eq!(filled("BEGIN new.a = now(); RETURN NEW; END"), [own("a", "now ( )")]);
         assert_eq!(
-            filled("BEGIN IF NEW.a = 'x' THEN NEW.b = 1; END IF; RETURN NEW; END"),
+            assignments_as_text("BEGIN new.a = now(); RETURN NEW; END"),
+            [own("a", "now ( )")]
+        );
+        assert_eq!(
+            assignments_as_text("BEGIN IF NEW.a = 'x' THEN NEW.b = 1; END IF; RETURN NEW; END"),
             [own("b", "1")]
         );
-        assert_eq!(filled("BEGIN SELECT c INTO NEW.a FROM t; END").len(), 1);
-        assert_eq!(filled("BEGIN SELECT c, d INTO STRICT x, NEW.a FROM t; END").len(), 1);
-        assert_eq!(filled("BEGIN EXECUTE 'SELECT 1' INTO NEW.a USING NEW.b; END").len(), 1);
+        assert_eq!(assignments_as_text("BEGIN SELECT c INTO NEW.a FROM t; END").len(), 1);
+        assert_eq!(
+            assignments_as_text("BEGIN SELECT c, d INTO STRICT x, NEW.a FROM t; END").len(),
+            1
+        );
+        assert_eq!(
+            assignments_as_text("BEGIN EXECUTE 'SELECT 1' INTO NEW.a USING NEW.b; END").len(),
+            1
+        );
         // The table is another one.
-        assert_eq!(filled("BEGIN INSERT INTO log (id, s) VALUES (NEW.id, NEW::text); END"), []);
-        assert_eq!(filled("BEGIN SELECT c INTO x FROM t WHERE t.a = NEW.a; END"), []);
-        assert_eq!(filled("BEGIN NEW := f(NEW); END")[0].0, None);
-        assert_eq!(filled("BEGIN IF NEW.a = OLD.a THEN RETURN NULL; END IF; END"), []);
+        assert_eq!(
+            assignments_as_text("BEGIN INSERT INTO log (id, s) VALUES (NEW.id, NEW::text); END"),
+            []
+        );
+        assert_eq!(assignments_as_text("BEGIN SELECT c INTO x FROM t WHERE t.a = NEW.a; END"), []);
+        assert_eq!(assignments_as_text("BEGIN NEW := f(NEW); END")[0].0, None);
+        assert_eq!(assignments_as_text("BEGIN IF NEW.a = OLD.a THEN RETURN NULL; END IF; END"), []);
     }
 
     #[test]
-    fn whole_rows_and_variables_are_told_apart() {
-        assert!(whole_row(&tokens("NEW.a := to_jsonb(NEW)")));
-        assert!(!whole_row(&tokens("NEW.a := NEW.b; RETURN NEW")));
-        let body = tokens("DECLARE v text; BEGIN v := NEW.b; NEW.a := v; END");
-        assert!(uses_variables(&declared_words(&body), &tokens("v")));
-        assert!(!uses_variables(&declared_words(&body), &tokens("now()")));
+    fn uses_of_whole_rows_and_declared_variables_are_detected() {
+        assert!(uses_whole_row(&tokenize("NEW.a := to_jsonb(NEW)")));
+        assert!(!uses_whole_row(&tokenize("NEW.a := NEW.b; RETURN NEW")));
+        let body = tokenize("DECLARE v text; BEGIN v := NEW.b; NEW.a := v; END");
+        assert!(uses_variables(&declared_words(&body), &tokenize("v")));
+        assert!(!uses_variables(&declared_words(&body), &tokenize("now()")));
     }
 }

@@ -4,7 +4,7 @@
 use writ_model::Catalog;
 use writ_model::catalog::FIRST_USER_OID;
 
-use crate::mask_sql::mask::quoted;
+use crate::mask_sql::mask::quote_ident;
 
 /// The large object functions, which client libraries call with this message. Built-in oids never
 /// change (see PostgreSQL's `pg_proc.dat`).
@@ -39,6 +39,7 @@ pub fn function_call_text(catalog: &Catalog, oid: u32, arguments: u32) -> Option
     };
     let (schema, name) = system.map(|(_, name)| ("pg_catalog", *name)).or_else(function)?;
     let parameters: Vec<_> = (1..=arguments).map(|n| format!("${n}")).collect();
-    let (schema, name, parameters) = (quoted(schema), quoted(name), parameters.join(", "));
+    let (schema, name, parameters) =
+        (quote_ident(schema), quote_ident(name), parameters.join(", "));
     Some(format!("SELECT {schema}.{name}({parameters}) /* function {oid} */"))
 }

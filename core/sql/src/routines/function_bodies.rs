@@ -16,7 +16,7 @@ use crate::analyzer::{
 };
 use crate::mask_sql::mask;
 use crate::names::scope::{QueryLevel, RangeEntry, RangeSource};
-use crate::names::search_path::{NameContext, schemas_of};
+use crate::names::search_path::{NameContext, parse_search_path};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Visitor;
 use crate::{builtin_functions, compiled_functions};
@@ -28,7 +28,7 @@ const BODIES_MAX: usize = 256;
 
 impl Analyzer<'_> {
     /// Returns true if a statement is known not to change any function, operator or cast.
-    pub(crate) fn keeps_code(statement: &NodeEnum) -> bool {
+    pub(crate) fn preserves_code(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
         matches!(
             statement,
@@ -54,17 +54,17 @@ impl Analyzer<'_> {
                 | N::AlterTableStmt(_)
         ) || match statement {
             N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
-            // Renaming or moving a relation changes no code. `harmless` handles code that looks it
+            // Renaming or moving a relation changes no code. `facts_if_read_only` handles code that looks it
             // up by name.
-            N::RenameStmt(rename) => is_of_relation(rename.rename_type()),
-            N::AlterObjectSchemaStmt(moved) => is_of_relation(moved.object_type()),
+            N::RenameStmt(rename) => is_relation_object(rename.rename_type()),
+            N::AlterObjectSchemaStmt(moved) => is_relation_object(moved.object_type()),
             _ => false,
         }
     }
 
     /// Returns true if a statement is known not to remove any relation. ALTER TABLE may drop a
     /// sequence together with a column.
-    pub(crate) fn keeps_relations(statement: &NodeEnum) -> bool {
+    pub(crate) fn drops_no_relations(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
         let alters = matches!(
             statement,
@@ -73,26 +73,32 @@ impl Analyzer<'_> {
                 | N::RenameStmt(_)
                 | N::AlterObjectSchemaStmt(_)
         );
-        Self::keeps_code(statement) && !alters
+        Self::preserves_code(statement) && !alters
     }
 
     /// Analyses the statements of a body. Returns true if all of them are queries.
-    pub(crate) fn body(&mut self, tree: &mut pb::ParseResult) -> bool {
-        tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()).all(|s| self.query(s))
+    pub(crate) fn analyze_body_queries(&mut self, tree: &mut pb::ParseResult) -> bool {
+        tree.stmts
+            .iter_mut()
+            .filter_map(|raw| raw.stmt.as_deref_mut())
+            .all(|s| self.analyze_body_query(s))
     }
 
-    pub(crate) fn query(&mut self, node: &mut Node) -> bool {
+    pub(crate) fn analyze_body_query(&mut self, node: &mut Node) -> bool {
         match node.node.as_mut() {
-            Some(NodeEnum::SelectStmt(_)) => self.statement(node),
+            Some(NodeEnum::SelectStmt(_)) => self.analyze_statement(node),
             Some(NodeEnum::CreateFunctionStmt(create)) => {
-                return create.sql_body.as_deref_mut().is_some_and(|body| self.query(body));
+                return create
+                    .sql_body
+                    .as_deref_mut()
+                    .is_some_and(|body| self.analyze_body_query(body));
             }
             Some(NodeEnum::List(list)) => {
-                return list.items.iter_mut().all(|item| self.query(item));
+                return list.items.iter_mut().all(|item| self.analyze_body_query(item));
             }
             Some(NodeEnum::ReturnStmt(back)) => {
                 if let Some(value) = back.returnval.as_deref_mut() {
-                    self.level(|walk| walk.node(value));
+                    self.with_query_level(|walk| walk.node(value));
                 }
             }
             _ => return false,
@@ -103,54 +109,56 @@ impl Analyzer<'_> {
 
 impl CodeTracker {
     /// Returns the reads and calls of a function, or `None` if it may do anything else.
-    pub(crate) fn harmless(
+    pub(crate) fn facts_if_read_only(
         &mut self,
         oid: u32,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        if script.has_defined(resolver) && (script.code_changed || !resolver.is_compiled(oid)) {
+        if script.has_earlier_ddl(resolver) && (script.code_changed || !resolver.is_compiled(oid)) {
             // The names in a body are resolved when it runs.
             return None;
         }
         if let Some(known) = self.bodies.known.get(&oid) {
             return known.clone();
         }
-        if self.bodies.open.contains(&oid) {
+        if self.bodies.in_progress.contains(&oid) {
             // A recursive call adds nothing to its cycle. Overloads of one name often call each
             // other.
-            self.bodies.called_open.insert(oid);
+            self.bodies.recursive.insert(oid);
             return Some(Rc::default());
         }
         // A compiled function calls nothing, so it does not count towards the limits.
         let steps = usize::from(!resolver.is_compiled(oid));
-        if steps > 0 && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.judged >= BODIES_MAX) {
+        if steps > 0
+            && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.analyzed_count >= BODIES_MAX)
+        {
             return None;
         }
-        self.bodies.open.insert(oid);
-        let resting = self.bodies.resting.len();
+        self.bodies.in_progress.insert(oid);
+        let resting = self.bodies.provisional.len();
         self.bodies.depth += steps;
-        self.bodies.judged += steps;
-        let allowed = compiled_functions::given_expressions(resolver.catalog, oid);
+        self.bodies.analyzed_count += steps;
+        let allowed = compiled_functions::trusted_dynamic_callees(resolver.catalog, oid);
         let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
-        let found = self.judge(oid, resolver, script);
+        let found = self.analyze_function(oid, resolver, script);
         self.bodies.allowed = allowed;
         self.bodies.depth -= steps;
-        self.bodies.open.remove(&oid);
-        self.bodies.called_open.remove(&oid);
+        self.bodies.in_progress.remove(&oid);
+        self.bodies.recursive.remove(&oid);
         self.bodies.known.insert(oid, found.clone());
-        if self.bodies.called_open.is_empty() {
+        if self.bodies.recursive.is_empty() {
             // All functions of a cycle get the facts of the first one.
-            for member in self.bodies.resting.split_off(resting) {
+            for member in self.bodies.provisional.split_off(resting) {
                 self.bodies.known.insert(member, found.clone());
             }
         } else {
-            self.bodies.resting.push(oid);
+            self.bodies.provisional.push(oid);
         }
         found
     }
 
-    fn judge(
+    fn analyze_function(
         &mut self,
         oid: u32,
         resolver: &mut NameResolver<'_>,
@@ -160,11 +168,11 @@ impl CodeTracker {
         let function = catalog.function_by_oid(oid)?;
         let nothing = || Some(Rc::new(StatementFacts::default()));
         if oid < FIRST_USER_OID {
-            return builtin_functions::is_plain(function).then(nothing)?;
+            return builtin_functions::only_computes_or_reads(function).then(nothing)?;
         }
-        let body = catalog.body(oid)?;
+        let body = catalog.function_body(oid)?;
         let defaults = match &body.defaults {
-            Some(list) => Some(self.analysed(
+            Some(list) => Some(self.analyze_sql_body(
                 function,
                 body,
                 &format!("SELECT {list}"),
@@ -175,29 +183,41 @@ impl CodeTracker {
             None => None,
         };
         let facts = match function.language.as_str() {
-            _ if !body.support.is_empty() => self.all_of(&body.support, resolver, script),
+            _ if !body.support.is_empty() => {
+                self.combined_function_facts(&body.support, resolver, script)
+            }
             "internal" => body
                 .body
                 .as_deref()
                 .filter(|name| {
                     let of_server = |known: &&Function| known.oid < FIRST_USER_OID;
-                    catalog.functions_named(name).filter(of_server).all(builtin_functions::is_plain)
+                    catalog
+                        .functions_named(name)
+                        .filter(of_server)
+                        .all(builtin_functions::only_computes_or_reads)
                 })
                 .and_then(|_| nothing()),
-            "c" => compiled_functions::computes(function, body).then(nothing)?,
+            "c" => compiled_functions::is_pure_computation(function, body).then(nothing)?,
             "sql" if body.parsed => {
                 let text = format!(
                     "CREATE FUNCTION f() RETURNS int LANGUAGE sql {}",
                     body.body.as_deref()?
                 );
-                self.analysed(function, body, &text, true, resolver, script)
+                self.analyze_sql_body(function, body, &text, true, resolver, script)
             }
-            "sql" => self.analysed(function, body, body.body.as_deref()?, false, resolver, script),
+            "sql" => self.analyze_sql_body(
+                function,
+                body,
+                body.body.as_deref()?,
+                false,
+                resolver,
+                script,
+            ),
             // A trigger's function is called by triggers alone.
             "plpgsql" if !body.trigger => {
-                let names = self.names_inside(function, body, false, resolver)?;
+                let names = self.function_name_context(function, body, false, resolver)?;
                 let own = vec![RangeEntry::derived(&function.name)];
-                self.plpgsql(
+                self.plpgsql_body_facts(
                     body.body.as_deref()?,
                     Some(&body.arguments),
                     &own,
@@ -209,12 +229,12 @@ impl CodeTracker {
             _ => None,
         }?;
         Some(match defaults {
-            Some(more) => Rc::new(union(&facts, &more)),
+            Some(more) => Rc::new(merge_reads_and_calls(&facts, &more)),
             None => facts,
         })
     }
 
-    fn all_of(
+    fn combined_function_facts(
         &mut self,
         functions: &[u32],
         resolver: &mut NameResolver<'_>,
@@ -222,14 +242,17 @@ impl CodeTracker {
     ) -> Option<Rc<StatementFacts>> {
         let mut all = StatementFacts::default();
         for function in functions {
-            all = union(&all, &*self.harmless(*function, resolver, script)?);
+            all = merge_reads_and_calls(
+                &all,
+                &*self.facts_if_read_only(*function, resolver, script)?,
+            );
         }
         Some(Rc::new(all))
     }
 
     /// Analyses a body as a separate query string. `resolved` is true if every name in it is
     /// schema-qualified.
-    fn analysed(
+    fn analyze_sql_body(
         &mut self,
         function: &Function,
         body: &FunctionBody,
@@ -239,17 +262,17 @@ impl CodeTracker {
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
         let levels = crate::syntax_tree::limits::check(text).ok()?;
-        if (!resolved && !reads_alike(text)) || !resolver.fits(levels) {
+        if (!resolved && !is_escape_mode_neutral(text)) || !resolver.check_stack_room(levels) {
             return None;
         }
-        let names = self.names_inside(function, body, resolved, resolver)?;
+        let names = self.function_name_context(function, body, resolved, resolver)?;
         let mut tree = parse::parse(text).ok()?;
-        self.inside(
+        self.with_body_analyzer(
             &names,
             resolved,
             |below| {
-                below.resolver.levels.push(arguments(function, body));
-                below.body(&mut tree)
+                below.resolver.levels.push(argument_scope(function, body));
+                below.analyze_body_queries(&mut tree)
             },
             resolver,
             script,
@@ -258,7 +281,7 @@ impl CodeTracker {
 
     /// Runs `work` with a separate analyser for a function body. Returns the body's facts if it
     /// consists only of queries.
-    pub(crate) fn inside(
+    pub(crate) fn with_body_analyzer(
         &mut self,
         names: &NameContext,
         resolved: bool,
@@ -272,21 +295,21 @@ impl CodeTracker {
         below.clause.in_body = true;
         below.resolver.counts_all_meanings = true;
         let allowed = self.bodies.allowed.clone();
-        below.script.made.clone_from(&script.made);
+        below.script.created.clone_from(&script.created);
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
         // Callees resolve names with this body's search path. A body resolved at creation has no
         // path of its own.
         let own_path = !resolved || !names.search_path.is_empty();
         let before = (own_path && below.code.bodies.session.as_ref() != Some(names)).then(|| {
             let session = below.code.bodies.session.replace(names.clone());
-            let resting = std::mem::take(&mut below.code.bodies.resting);
+            let resting = std::mem::take(&mut below.code.bodies.provisional);
             (std::mem::take(&mut below.code.bodies.known), resting, session)
         });
         let plain = work(&mut below);
-        below.implicit().settle();
+        below.implicit().record_implicit_code();
         if let Some((known, resting, session)) = before {
             (below.code.bodies.known, below.code.bodies.session) = (known, session);
-            below.code.bodies.resting = resting;
+            below.code.bodies.provisional = resting;
         }
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
         resolver.too_deep |= below.resolver.too_deep;
@@ -305,7 +328,7 @@ impl CodeTracker {
 
     /// Returns the name resolution state inside a function: the caller's, with the function's own
     /// settings applied.
-    pub(crate) fn names_inside(
+    pub(crate) fn function_name_context(
         &mut self,
         function: &Function,
         body: &FunctionBody,
@@ -321,9 +344,9 @@ impl CodeTracker {
         for setting in &body.settings {
             let (name, value) = setting.split_once('=')?;
             if name.eq_ignore_ascii_case("search_path") {
-                names.search_path = schemas_of(value)?;
+                names.search_path = parse_search_path(value)?;
                 names.hints.has_own_path = true;
-            } else if crate::statements::settings::meaning(&name.to_ascii_lowercase())
+            } else if crate::statements::settings::classify_setting(&name.to_ascii_lowercase())
                 != crate::statements::settings::SettingEffect::Harmless
             {
                 return None;
@@ -335,7 +358,7 @@ impl CodeTracker {
 
     /// Adds the reads and calls of a harmless function to the statement's facts. A body cannot be
     /// rewritten, so the statement is refused if the body reads masked columns.
-    pub(crate) fn include(
+    pub(crate) fn include_body_facts(
         &mut self,
         function: u32,
         body: &StatementFacts,
@@ -347,15 +370,15 @@ impl CodeTracker {
         let name = found.map(|f| format!("{}.{}", f.schema, f.name));
         // Policy may permit such a function by name, whatever it reads.
         let by_name = found.is_some_and(|f| f.language == "plpgsql")
-            && resolver.catalog.body(function).is_some_and(|body| !body.trigger);
+            && resolver.catalog.function_body(function).is_some_and(|body| !body.trigger);
         if by_name && !body.reads.is_empty() {
             self.code_reads.push((name.clone().unwrap_or_default(), body.clone()));
         }
         if let Some(masks) = rewriter.masks
             && !by_name
-            && mask::touched(resolver.catalog, masks, body)
+            && mask::reads_masked_column(resolver.catalog, masks, body)
         {
-            rewriter.refuse(format!(
+            rewriter.refuse_rewrite(format!(
                 "{} reads masked columns",
                 name.as_deref().unwrap_or("a function")
             ));
@@ -373,29 +396,29 @@ impl NameResolver<'_> {
     pub(crate) fn is_compiled(&self, oid: u32) -> bool {
         let compiled = |oid: u32| {
             let language = self.catalog.function_by_oid(oid).map(|f| f.language.as_str());
-            let defaults = self.catalog.body(oid).is_some_and(|b| b.defaults.is_some());
+            let defaults = self.catalog.function_body(oid).is_some_and(|b| b.defaults.is_some());
             matches!(language, Some("internal" | "c")) && !defaults
         };
-        let support = self.catalog.body(oid).map_or(&[][..], |body| &body.support);
+        let support = self.catalog.function_body(oid).map_or(&[][..], |body| &body.support);
         compiled(oid) && support.iter().all(|part| compiled(*part))
     }
 
     /// Returns true if a function reads the same relations for every caller: its names were
     /// resolved at creation, or it has none.
     pub(crate) fn has_fixed_names(&self, oid: u32) -> bool {
-        self.is_compiled(oid) || self.catalog.body(oid).is_some_and(|body| body.parsed)
+        self.is_compiled(oid) || self.catalog.function_body(oid).is_some_and(|body| body.parsed)
     }
 
     /// Returns true if a tree of depth `levels` fits on this stack. If it does not, the whole
     /// analysis restarts on a larger stack.
-    pub(crate) fn fits(&mut self, levels: usize) -> bool {
-        let fits = parse::fits_here(levels);
+    pub(crate) fn check_stack_room(&mut self, levels: usize) -> bool {
+        let fits = parse::fits_on_stack(levels);
         self.too_deep |= !fits;
         fits
     }
 }
 
-fn is_of_relation(kind: pb::ObjectType) -> bool {
+fn is_relation_object(kind: pb::ObjectType) -> bool {
     use pb::ObjectType as O;
     matches!(
         kind,
@@ -412,7 +435,7 @@ fn is_of_relation(kind: pb::ObjectType) -> bool {
 
 /// Returns true if a body has the same tokens whatever the value of `standard_conforming_strings`.
 /// With `off`, a backslash escapes a quote, as it always does in `E'…'`.
-pub(crate) fn reads_alike(text: &str) -> bool {
+pub(crate) fn is_escape_mode_neutral(text: &str) -> bool {
     let is_plain = |token: &pb::ScanToken| {
         let place = |at: i32| usize::try_from(at).unwrap_or(usize::MAX);
         let written = text.get(place(token.start)..place(token.end)).unwrap_or("\\");
@@ -423,7 +446,7 @@ pub(crate) fn reads_alike(text: &str) -> bool {
 }
 
 /// Returns the scope of a function's arguments, which the function's name may qualify.
-fn arguments(function: &Function, body: &FunctionBody) -> QueryLevel {
+fn argument_scope(function: &Function, body: &FunctionBody) -> QueryLevel {
     let named: Vec<String> = body.arguments.iter().filter(|a| !a.is_empty()).cloned().collect();
     let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..RangeEntry::derived(a) });
     let mut entries: Vec<RangeEntry> = rows.collect();
@@ -435,7 +458,7 @@ fn arguments(function: &Function, body: &FunctionBody) -> QueryLevel {
     QueryLevel { entries, ..QueryLevel::default() }
 }
 
-fn union(a: &StatementFacts, b: &StatementFacts) -> StatementFacts {
+fn merge_reads_and_calls(a: &StatementFacts, b: &StatementFacts) -> StatementFacts {
     StatementFacts {
         reads: a.reads.union(&b.reads).cloned().collect(),
         functions: a.functions.union(&b.functions).cloned().collect(),

@@ -17,45 +17,49 @@ use crate::analyzer::{
     Analyzer, CodeTracker, FactCollector, ImplicitCodeAnalyzer, NameResolver, ScriptEffects,
 };
 use crate::resolve::qualify;
-use crate::routines::calls::makes_rows;
+use crate::routines::calls::is_record_populator;
 use crate::syntax_tree::parse;
 
 /// Returns true if `node` is a type modifier that PostgreSQL accepts.
-fn is_modifier(node: &Node) -> bool {
+fn is_type_modifier(node: &Node) -> bool {
     matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))
 }
 
 impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records that indexes are rebuilt by a statement that does not name their table.
-    pub(crate) fn rebuild_any(&mut self) {
+    pub(crate) fn record_global_reindex(&mut self) {
         let catalog = self.walk.resolver.catalog;
-        for hook in catalog.behind().hooks.iter().filter(|hook| hook.event == HookEvent::Write) {
+        for hook in
+            catalog.implicit_code().hooks.iter().filter(|hook| hook.event == HookEvent::Write)
+        {
             match catalog.relation_by_oid(hook.relation) {
-                Some(relation) => self.hook_runs(relation, hook),
-                None => self.run(hook.function),
+                Some(relation) => self.record_hook_run(relation, hook),
+                None => self.record_user_call(hook.function),
             }
         }
     }
 
     /// Records a use of an operator, given its name as it appears in the parse tree.
-    pub(crate) fn operator(&mut self, name: &[Node]) {
+    pub(crate) fn record_operator(&mut self, name: &[Node]) {
         match name {
             [] => {}
-            [name] => match parse::string(name) {
+            [name] => match parse::as_string(name) {
                 Some("BETWEEN" | "NOT BETWEEN" | "BETWEEN SYMMETRIC" | "NOT BETWEEN SYMMETRIC") => {
                     for name in ["<", "<=", ">=", ">"] {
-                        self.operator_named(name);
+                        self.record_bare_operator(name);
                     }
                 }
-                Some(name) => self.operator_named(name),
-                None => self.walk.collector.opaque(OpaqueReason::UnknownNode("an operator".into())),
+                Some(name) => self.record_bare_operator(name),
+                None => {
+                    self.walk.collector.mark_opaque(OpaqueReason::UnknownNode("an operator".into()))
+                }
             },
             _ => {
                 let name = parse::strings(name);
                 if let [.., schema, operator] = name.as_slice()
                     && schema != "pg_catalog"
                 {
-                    self.operator_in(schema, operator);
+                    self.record_schema_operator(schema, operator);
                 }
             }
         }
@@ -63,15 +67,16 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records a use of an unqualified operator. Every visible user-defined operator of that name
     /// counts as called.
-    pub(crate) fn operator_named(&mut self, name: &str) {
+    pub(crate) fn record_bare_operator(&mut self, name: &str) {
         let Analyzer { resolver, script, .. } = self.walk;
         let catalog = resolver.catalog;
         if catalog.operators_named(name).next().is_none() {
             return;
         }
-        let all = script.names_changed || resolver.in_view() || qualify::is_path_unsure(resolver);
+        let all =
+            script.names_changed || resolver.in_view() || qualify::path_may_have_changed(resolver);
         let visible: Vec<u32> = {
-            let path: Vec<&str> = resolver.names.path().collect();
+            let path: Vec<&str> = resolver.names.effective_path().collect();
             catalog
                 .operators_named(name)
                 .filter(|o| all || path.contains(&o.schema.as_str()))
@@ -79,110 +84,110 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 .collect()
         };
         for function in visible {
-            self.run(function);
+            self.record_user_call(function);
         }
     }
 
-    fn operator_in(&mut self, schema: &str, name: &str) {
+    fn record_schema_operator(&mut self, schema: &str, name: &str) {
         let catalog = self.walk.resolver.catalog;
         let mut found = false;
         for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
             found = true;
-            self.run(operator.function);
+            self.record_user_call(operator.function);
         }
         if !found {
             let name = format!("operator {schema}.{name}");
-            self.walk.collector.opaque(OpaqueReason::UntrustedFunction(name));
+            self.walk.collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
         }
     }
 
     /// Records a call of a user-defined function. The statement is opaque unless the function is
     /// known to be harmless.
-    pub(crate) fn run(&mut self, function: u32) {
+    pub(crate) fn record_user_call(&mut self, function: u32) {
         let Analyzer { resolver, script, collector, code, rewriter, .. } = self.walk;
         code.ran_code |= function >= FIRST_USER_OID && !resolver.is_compiled(function);
-        if let Some(body) = code.harmless(function, resolver, script) {
-            return code.include(function, &body, resolver, collector, rewriter);
+        if let Some(body) = code.facts_if_read_only(function, resolver, script) {
+            return code.include_body_facts(function, &body, resolver, collector, rewriter);
         }
         let name = match resolver.catalog.function_by_oid(function) {
             Some(f) => format!("{}.{}", f.schema, f.name),
             None => format!("function {function}"),
         };
         collector.facts.functions.insert(name.clone());
-        collector.opaque(OpaqueReason::UntrustedFunction(name));
+        collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
     }
 
     /// Records the implicit code of everything that the query string uses. Called once, after the
     /// last statement.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn record_implicit_code(&mut self) {
         let catalog = self.walk.resolver.catalog;
-        if !catalog.knows_behind() {
+        if !catalog.has_implicit_code() {
             return;
         }
-        if !catalog.behind().hooks.is_empty() {
+        if !catalog.implicit_code().hooks.is_empty() {
             let maintains = self.walk.collector.facts.kinds.contains(&Kind::Maintenance);
             // LOCK names relations but reads none of their rows.
             let locks = self.walk.collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
             let read = if locks { Vec::new() } else { self.walk.collector.read_oids() };
             for oid in read {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.behind_read(relation, maintains);
+                self.record_read_hooks(relation, maintains);
             }
-            for (oid, columns) in self.walk.collector.written() {
+            for (oid, columns) in self.walk.collector.written_columns() {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.behind_write(relation, &columns);
+                self.record_write_hooks(relation, &columns);
             }
         }
-        if self.walk.code.seen.defines {
+        if self.walk.code.implicit_uses.defines {
             for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
-                self.run(hook.function);
+                self.record_user_call(hook.function);
             }
         }
-        if self.walk.resolver.tracks_types() {
-            self.conversions();
+        if self.walk.resolver.has_casts_or_domains() {
+            self.record_conversions();
         }
     }
 
-    fn behind_read(&mut self, relation: &Relation, maintains: bool) {
+    fn record_read_hooks(&mut self, relation: &Relation, maintains: bool) {
         let catalog = self.walk.resolver.catalog;
         for hook in catalog.hooks(relation.oid) {
             match hook.event {
-                HookEvent::Virtual => self.run(hook.function),
-                HookEvent::Policy if self.walk.resolver.under_policy(relation) => {
-                    self.run(hook.function)
+                HookEvent::Virtual => self.record_user_call(hook.function),
+                HookEvent::Policy if self.walk.resolver.row_security_applies(relation) => {
+                    self.record_user_call(hook.function)
                 }
-                HookEvent::Write if maintains => self.hook_runs(relation, hook),
+                HookEvent::Write if maintains => self.record_hook_run(relation, hook),
                 _ => {}
             }
         }
-        self.policy_columns(relation);
+        self.record_policy_reads(relation);
     }
 
     /// Records the columns that row security policies read. If one is masked, the set of visible
     /// rows reveals its values (E3).
-    fn policy_columns(&mut self, relation: &Relation) {
+    fn record_policy_reads(&mut self, relation: &Relation) {
         let catalog = self.walk.resolver.catalog;
-        if !self.walk.resolver.under_policy(relation) {
+        if !self.walk.resolver.row_security_applies(relation) {
             return;
         }
-        for looked_at in catalog.dependences(relation.oid).filter(|d| d.column == 0) {
+        for looked_at in catalog.column_dependencies(relation.oid).filter(|d| d.column == 0) {
             let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
             let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
             if let Some(column) = column {
                 let columns = [column.name.clone()];
-                self.walk.collector.read(
+                self.walk.collector.record_read(
                     source,
                     &columns,
                     true,
                     &self.walk.resolver,
                     &self.walk.clause,
                 );
-                self.walk.refuse_masked(source, &columns, "row security reads masked columns");
+                self.walk.refuse_if_masked(source, &columns, "row security reads masked columns");
             }
         }
     }
 
-    fn behind_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
+    fn record_write_hooks(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
         let catalog = self.walk.resolver.catalog;
         let kinds = &self.walk.collector.facts.kinds;
         let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
@@ -195,30 +200,32 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         };
         for hook in catalog.hooks(relation.oid) {
             let runs = match hook.event {
-                HookEvent::Default => self.walk.code.seen.defaults || (inserts && !given(hook)),
+                HookEvent::Default => {
+                    self.walk.code.implicit_uses.defaults || (inserts && !given(hook))
+                }
                 // A table that is altered or refreshed may have all rows written and all indexes built anew.
                 HookEvent::Generated | HookEvent::Write => changes || rebuilds,
-                HookEvent::Policy => fires && self.walk.resolver.under_policy(relation),
+                HookEvent::Policy => fires && self.walk.resolver.row_security_applies(relation),
                 HookEvent::Trigger | HookEvent::Rule => fires,
                 HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
             };
             if runs {
-                self.hook_runs(relation, hook);
+                self.record_hook_run(relation, hook);
             }
         }
-        if kinds_act(&self.walk.collector.facts.kinds) {
-            self.foreign_actions(relation.oid);
+        if can_trigger_cascades(&self.walk.collector.facts.kinds) {
+            self.record_cascade_hooks(relation.oid);
         }
     }
 
     /// Records that a relation's implicit code runs. The code was approved or did not come through
     /// an edge (see `stored_code`), so it may run; its output is checked where it becomes visible. If
     /// the session could change its name resolution, it is analysed like any other call.
-    fn hook_runs(&mut self, relation: &Relation, hook: &RelationHook) {
+    fn record_hook_run(&mut self, relation: &Relation, hook: &RelationHook) {
         let Analyzer { resolver, script, collector, .. } = self.walk;
-        let makes = |function| resolver.makes_temporary(function, &mut BTreeSet::new());
+        let makes = |function| resolver.may_create_temporary(function, &mut BTreeSet::new());
         if hook.event != HookEvent::Rule
-            && resolver.finds_its_names(script)
+            && resolver.has_safe_name_resolution(script)
             && !makes(hook.function)
         {
             let function = resolver.catalog.function_by_oid(hook.function);
@@ -227,14 +234,14 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             return;
         }
         match hook.event {
-            HookEvent::Trigger | HookEvent::Rule => self.fire(relation, hook),
-            _ => self.run(hook.function),
+            HookEvent::Trigger | HookEvent::Rule => self.analyze_fired_hook(relation, hook),
+            _ => self.record_user_call(hook.function),
         }
     }
 
     /// Records the implicit code of the relations that foreign key actions change when rows of
     /// relation `oid` change.
-    fn foreign_actions(&mut self, oid: u32) {
+    fn record_cascade_hooks(&mut self, oid: u32) {
         let catalog = self.walk.resolver.catalog;
         let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
@@ -252,48 +259,50 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                     !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
                 };
                 for hook in catalog.hooks(relation.oid).filter(runs) {
-                    self.hook_runs(relation, hook);
+                    self.record_hook_run(relation, hook);
                 }
             }
         }
     }
 
-    fn fire(&mut self, relation: &Relation, hook: &RelationHook) {
+    fn analyze_fired_hook(&mut self, relation: &Relation, hook: &RelationHook) {
         let Analyzer { resolver, script, collector, code, rewriter, .. } = self.walk;
         // The function, and what the WHEN condition calls.
         let is_trigger = hook.event == HookEvent::Trigger;
         let body = if is_trigger {
-            code.trigger(Some(relation), hook.function, resolver, script)
+            code.trigger_facts(Some(relation), hook.function, resolver, script)
         } else {
             None
         };
         match body {
-            Some(body) => code.include(hook.function, &body, resolver, collector, rewriter),
+            Some(body) => {
+                code.include_body_facts(hook.function, &body, resolver, collector, rewriter)
+            }
             _ => {
                 let name = format!("triggers of {}.{}", relation.schema, relation.name);
-                collector.opaque(OpaqueReason::UntrustedFunction(name));
+                collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
             }
         }
     }
 
     /// Records the casts and domain checks that can run, given the types that the query string
     /// uses.
-    fn conversions(&mut self) {
+    fn record_conversions(&mut self) {
         let Analyzer { resolver, script, collector, code, .. } = self.walk;
         let catalog = resolver.catalog;
-        let behind = catalog.behind();
+        let behind = catalog.implicit_code();
         let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
         let writes = writes.iter().any(|kind| collector.facts.kinds.contains(kind));
         if writes {
-            code.seen.types.append(&mut code.seen.made);
+            code.implicit_uses.types.append(&mut code.implicit_uses.new_column_types);
         }
         // A new relation may have columns of any type that was read.
-        let fills_new = writes && script.has_defined(resolver);
-        code.name_types_below(resolver);
+        let fills_new = writes && script.has_earlier_ddl(resolver);
+        code.add_domain_base_types(resolver);
         // A harmless function that reads relations counts too: its reads are the statement's (E3).
         let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
             walk.code
-                .harmless(oid, &mut walk.resolver, &walk.script)
+                .facts_if_read_only(oid, &mut walk.resolver, &walk.script)
                 .is_none_or(|facts| !facts.reads.is_empty())
         };
         let mut casts = Vec::new();
@@ -312,50 +321,56 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         if casts.is_empty() && domains.is_empty() {
             return;
         }
-        let mut written: Vec<u32> = collector.written().into_iter().map(|(oid, _)| oid).collect();
+        let mut written: Vec<u32> =
+            collector.written_columns().into_iter().map(|(oid, _)| oid).collect();
         // A value of a relation's row type can be made without the relation.
-        let rows = catalog.relations().filter(|r| code.seen.types.contains(&r.name));
+        let rows = catalog.relations().filter(|r| code.implicit_uses.types.contains(&r.name));
         written.extend(rows.map(|r| r.oid));
         let mut used = collector.read_oids();
         used.extend(&written);
-        let (used, made) = (resolver.types_of(&used), resolver.types_of(&written));
+        let (used, made) = (resolver.column_types(&used), resolver.column_types(&written));
         let involved = |walk: &Analyzer<'_>, name: &str| {
             // The server's own types are printed without a schema.
-            let (_, last) = split(name);
-            !name.contains('.') || used.contains_key(name) || walk.code.seen.types.contains(&last)
+            let (_, last) = split_type_name(name);
+            !name.contains('.')
+                || used.contains_key(name)
+                || walk.code.implicit_uses.types.contains(&last)
         };
         for cast in casts {
             if involved(self.walk, &cast.source) && involved(self.walk, &cast.target) {
-                self.run(cast.function);
+                self.record_user_call(cast.function);
             }
         }
         for domain in domains {
-            let (_, last) = split(&domain.name);
-            let inside = |inside: &bool| *inside || self.walk.code.seen.mixing || fills_new;
+            let (_, last) = split_type_name(&domain.name);
+            let inside =
+                |inside: &bool| *inside || self.walk.code.implicit_uses.has_coercion || fills_new;
             let read = used.get(&domain.name).is_some_and(inside);
-            if read || made.contains_key(&domain.name) || self.walk.code.seen.types.contains(&last)
+            if read
+                || made.contains_key(&domain.name)
+                || self.walk.code.implicit_uses.types.contains(&last)
             {
-                domain.functions.iter().for_each(|f| self.run(*f));
+                domain.functions.iter().for_each(|f| self.record_user_call(*f));
             }
         }
     }
 
     /// Records that every stored value of a domain is read and checked again.
-    pub(crate) fn values_of_domain(&mut self, name: &[String]) {
+    pub(crate) fn record_domain_recheck(&mut self, name: &[String]) {
         let catalog = self.walk.resolver.catalog;
         let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
         let meant = |domain: &&UserDomain| {
-            let (of, called) = split(&domain.name);
+            let (of, called) = split_type_name(&domain.name);
             called == *last && schema.is_none_or(|schema| *schema == of)
         };
-        for domain in catalog.behind().domains.iter().filter(meant) {
-            domain.functions.iter().for_each(|function| self.run(*function));
+        for domain in catalog.implicit_code().domains.iter().filter(meant) {
+            domain.functions.iter().for_each(|function| self.record_user_call(*function));
             for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
-                if self.walk.resolver.types_of(&[relation.oid]).contains_key(&domain.name) {
+                if self.walk.resolver.column_types(&[relation.oid]).contains_key(&domain.name) {
                     // The domain may be nested in any user-defined type, so count all such columns.
                     let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
                     let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
-                    self.walk.reads_rows(Some(relation), &columns);
+                    self.walk.record_unmaskable_read(Some(relation), &columns);
                 }
             }
         }
@@ -364,78 +379,82 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
 impl CodeTracker {
     /// Records a use of a type name.
-    pub(crate) fn see_type(
+    pub(crate) fn record_type_use(
         &mut self,
         name: &pb::TypeName,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
-        if !name.typmods.iter().all(is_modifier) {
+        if !name.typmods.iter().all(is_type_modifier) {
             // PostgreSQL rejects this, and the deparser aborts the process on it if its assertions
             // are enabled.
             let why = "type modifiers must be simple constants or identifiers";
-            collector.opaque(OpaqueReason::Syntax(why.to_owned()));
+            collector.mark_opaque(OpaqueReason::Syntax(why.to_owned()));
         }
-        if let Some(name) = name.names.last().and_then(parse::string)
-            && resolver.tracks_types()
+        if let Some(name) = name.names.last().and_then(parse::as_string)
+            && resolver.has_casts_or_domains()
         {
-            self.seen.types.insert(name.to_owned());
+            self.implicit_uses.types.insert(name.to_owned());
         }
     }
 
     /// Records the column types of a new table.
-    pub(crate) fn see_columns(&mut self, elements: &[Node]) {
+    pub(crate) fn record_column_types(&mut self, elements: &[Node]) {
         for element in elements {
             if let Some(NodeEnum::ColumnDef(column)) = &element.node
                 && let Some(name) = column.type_name.as_ref().and_then(|t| t.names.last())
             {
-                self.seen.made.extend(parse::string(name).map(str::to_owned));
+                self.implicit_uses
+                    .new_column_types
+                    .extend(parse::as_string(name).map(str::to_owned));
             }
         }
     }
 
     /// Records a call, which may be a function-style cast.
-    pub(crate) fn see_call(&mut self, name: &str, resolver: &NameResolver<'_>) {
-        self.seen.mixing |= makes_rows(name);
-        if resolver.tracks_types() {
-            self.seen.types.insert(name.to_owned());
+    pub(crate) fn record_possible_cast(&mut self, name: &str, resolver: &NameResolver<'_>) {
+        self.implicit_uses.has_coercion |= is_record_populator(name);
+        if resolver.has_casts_or_domains() {
+            self.implicit_uses.types.insert(name.to_owned());
         }
     }
 
     /// Records that several expressions are coerced to a common type.
-    pub(crate) fn see_mixing(&mut self) {
-        self.seen.mixing = true;
+    pub(crate) fn record_coercion(&mut self) {
+        self.implicit_uses.has_coercion = true;
     }
 
     /// Records that any column may get its default value.
-    pub(crate) fn see_defaults(&mut self) {
-        self.seen.defaults = true;
+    pub(crate) fn record_defaults_use(&mut self) {
+        self.implicit_uses.defaults = true;
     }
 
     /// Records that an object is created, altered or dropped, which fires event triggers.
-    pub(crate) fn see_definition(&mut self) {
-        self.seen.defines = true;
+    pub(crate) fn record_ddl_event(&mut self) {
+        self.implicit_uses.defines = true;
     }
 
     /// Records every word of a function body as a possible type name, because the types of its
     /// variables are not reported separately.
-    pub(crate) fn code_words(&mut self, text: &str, resolver: &NameResolver<'_>) {
-        if resolver.tracks_types() {
+    pub(crate) fn record_words_as_types(&mut self, text: &str, resolver: &NameResolver<'_>) {
+        if resolver.has_casts_or_domains() {
             let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-            self.seen.types.extend(words.map(str::to_lowercase));
+            self.implicit_uses.types.extend(words.map(str::to_lowercase));
         }
     }
 
     /// Adds the base types of all named domains, because a domain value is built from a value of
     /// its base type.
-    fn name_types_below(&mut self, resolver: &NameResolver<'_>) {
-        let domains = &resolver.catalog.behind().domains;
+    fn add_domain_base_types(&mut self, resolver: &NameResolver<'_>) {
+        let domains = &resolver.catalog.implicit_code().domains;
         loop {
-            let below = domains.iter().filter(|d| self.seen.types.contains(&split(&d.name).1));
-            let below: Vec<String> = below.map(|d| last_of(&d.base)).collect();
-            let before = self.seen.types.len();
-            self.seen.types.extend(below);
-            if self.seen.types.len() == before {
+            let below = domains
+                .iter()
+                .filter(|d| self.implicit_uses.types.contains(&split_type_name(&d.name).1));
+            let below: Vec<String> = below.map(|d| bare_type_name(&d.base)).collect();
+            let before = self.implicit_uses.types.len();
+            self.implicit_uses.types.extend(below);
+            if self.implicit_uses.types.len() == before {
                 return;
             }
         }
@@ -445,9 +464,9 @@ impl CodeTracker {
 impl NameResolver<'_> {
     /// Returns true if implicit code resolves names as intended: the search path is the role's
     /// default or unambiguous, and no temporary relation shadows a relation or a type.
-    fn finds_its_names(&self, script: &ScriptEffects) -> bool {
+    fn has_safe_name_resolution(&self, script: &ScriptEffects) -> bool {
         if script.names_changed
-            || script.has_defined(self)
+            || script.has_earlier_ddl(self)
             || !self.names.standard_conforming_strings
         {
             return false;
@@ -457,7 +476,7 @@ impl NameResolver<'_> {
         let hides = |name: &String| {
             name.starts_with("pg_")
                 || catalog.relations_named(name).next().is_some()
-                || self.is_type(name)
+                || self.is_type_name(name)
         };
         if self.names.temp_relations.iter().any(hides) {
             return false;
@@ -467,7 +486,7 @@ impl NameResolver<'_> {
 
     /// Returns true if a user-defined function may create temporary relations. The session would
     /// treat such a relation as its own, although it may hold data from elsewhere.
-    fn makes_temporary(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
+    fn may_create_temporary(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
         if function < FIRST_USER_OID || !seen.insert(function) {
             return false;
         }
@@ -489,7 +508,7 @@ impl NameResolver<'_> {
             || words.iter().any(|word| word.starts_with("pg_temp"))
             || words.into_iter().any(|word| {
                 let mut named = catalog.functions_named(word);
-                named.any(|function| self.makes_temporary(function.oid, seen))
+                named.any(|function| self.may_create_temporary(function.oid, seen))
             })
     }
 
@@ -497,7 +516,8 @@ impl NameResolver<'_> {
     /// elsewhere.
     fn names_are_unique(&self) -> bool {
         let catalog = self.catalog.base();
-        let path: Vec<&str> = self.names.path().filter(|s| !s.starts_with("pg_temp")).collect();
+        let path: Vec<&str> =
+            self.names.effective_path().filter(|s| !s.starts_with("pg_temp")).collect();
         let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
         let own = |f: &&Function| {
             catalog.function_body(f.oid).is_none_or(|body| body.extension.is_none())
@@ -506,7 +526,7 @@ impl NameResolver<'_> {
         // path.
         let of_extension = |operator: &UserOperator| {
             let body = catalog.function_body(operator.function);
-            self.names.begins_with(&operator.schema)
+            self.names.is_on_default_path(&operator.schema)
                 && body.is_some_and(|body| body.extension.is_some())
         };
         let mut relations = catalog.relations().iter().filter(|r| is_here(&r.schema));
@@ -520,16 +540,16 @@ impl NameResolver<'_> {
                 .iter()
                 .filter(|o| is_here(&o.schema))
                 .all(of_extension)
-            && !self.lacks_meanings(&path)
+            && !self.path_omits_overrides(&path)
     }
 
     /// Returns true if the search path omits a default schema that overrides built-in behaviour:
     /// functions with the names of built-in ones, or the comparison of `citext`.
-    fn lacks_meanings(&self, path: &[&str]) -> bool {
+    fn path_omits_overrides(&self, path: &[&str]) -> bool {
         let catalog = self.catalog.base();
         let is_left_out = |schema: &String| {
             schema != "pg_catalog"
-                && self.names.begins_with(schema)
+                && self.names.is_on_default_path(schema)
                 && !path.contains(&schema.as_str())
         };
         let folds = |relation: &Relation| {
@@ -545,20 +565,20 @@ impl NameResolver<'_> {
                 && catalog.relations().iter().any(folds))
     }
 
-    fn tracks_types(&self) -> bool {
-        let behind = self.catalog.behind();
+    fn has_casts_or_domains(&self) -> bool {
+        let behind = self.catalog.implicit_code();
         !behind.casts.is_empty() || !behind.domains.is_empty()
     }
 
     /// Returns true if row security applies to this session's reads of `relation`.
-    fn under_policy(&self, relation: &Relation) -> bool {
+    fn row_security_applies(&self, relation: &Relation) -> bool {
         let forced = self.catalog.hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
         relation.row_security && (forced || relation.owner != self.names.role)
     }
 
     /// Returns the column types of `relations` and their component types. The flag is true if the
     /// type is nested in another value.
-    fn types_of(&self, relations: &[u32]) -> BTreeMap<String, bool> {
+    fn column_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
         let mut found = BTreeMap::new();
         let mut next = Vec::new();
         let mut rows = Vec::new();
@@ -576,11 +596,11 @@ impl NameResolver<'_> {
             if found.get(&name).is_some_and(|known| *known || !inside) {
                 continue;
             }
-            let (schema, last) = split(&name);
+            let (schema, last) = split_type_name(&name);
             if let Some(row) = self.catalog.relation(&schema, &last) {
                 next.extend(row.columns.iter().map(|c| (c.type_name.clone(), true)));
             }
-            let domains = &self.catalog.behind().domains;
+            let domains = &self.catalog.implicit_code().domains;
             if let Some(domain) = domains.iter().find(|d| d.name == name) {
                 next.push((domain.base.clone(), inside));
             }
@@ -592,17 +612,17 @@ impl NameResolver<'_> {
 }
 
 /// Returns true if statements of these kinds can trigger foreign key actions.
-fn kinds_act(kinds: &BTreeSet<Kind>) -> bool {
+fn can_trigger_cascades(kinds: &BTreeSet<Kind>) -> bool {
     [Kind::Update, Kind::Delete, Kind::Merge].iter().any(|kind| kinds.contains(kind))
 }
 
 /// Returns the unqualified name of a type, without modifiers and array brackets.
-pub(crate) fn last_of(name: &str) -> String {
-    split(name.split(['[', '(']).next().unwrap_or_default()).1
+pub(crate) fn bare_type_name(name: &str) -> String {
+    split_type_name(name.split(['[', '(']).next().unwrap_or_default()).1
 }
 
 /// Splits the output of `format_type` into schema and name.
-fn split(name: &str) -> (String, String) {
+fn split_type_name(name: &str) -> (String, String) {
     let mut parts = vec![String::new()];
     let mut quoted = false;
     for c in name.chars() {

@@ -39,7 +39,10 @@ const LIST_STARTS: [&str; 12] = [
 const LIST_ENDS: [&str; 7] = ["select", "where", "group", "order", "having", "returning", "into"];
 
 /// Returns a description of each function, trigger and row security policy that names one of `relations`.
-pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -> BTreeSet<String> {
+pub(crate) fn code_naming_relations(
+    catalog: &Catalog,
+    relations: &BTreeSet<String>,
+) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     if relations.is_empty() {
         return found;
@@ -61,7 +64,7 @@ pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -
             continue;
         }
         let is_sql = matches!(function.language.as_str(), "sql" | "plpgsql");
-        let named = if is_sql { names_in(text, STRING_DEPTH_MAX) } else { None };
+        let named = if is_sql { possible_relation_names(text, STRING_DEPTH_MAX) } else { None };
         for (_, name) in
             candidates.filter(|(_, it)| named.as_ref().is_none_or(|all| all.contains(*it)))
         {
@@ -70,8 +73,11 @@ pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -
     }
     let name_of = |oid: u32| catalog.relation_by_oid(oid).map_or("", |it| it.name.as_str());
     for hook in &stored.hooks {
-        for name in
-            hook.arguments.iter().flat_map(|it| as_name(it)).filter(|it| relations.contains(it))
+        for name in hook
+            .arguments
+            .iter()
+            .flat_map(|it| candidate_names(it))
+            .filter(|it| relations.contains(it))
         {
             report(format!("a trigger on {}", name_of(hook.relation)), &name);
         }
@@ -85,13 +91,13 @@ pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -
 }
 
 /// Returns the names that a whole string can stand for, as in `nextval('app.ids')` or `format('%I', 'Log')`.
-fn as_name(value: &str) -> [String; 2] {
+fn candidate_names(value: &str) -> [String; 2] {
     let last = value.rsplit('.').next().unwrap_or_default().trim();
-    [identifier(last), value.to_owned()]
+    [normalize_identifier(last), value.to_owned()]
 }
 
 /// Returns the name that an identifier stands for.
-pub(super) fn identifier(written: &str) -> String {
+pub(super) fn normalize_identifier(written: &str) -> String {
     let mut name = match written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\""),
         None => written.to_ascii_lowercase(),
@@ -121,14 +127,14 @@ fn string_value(written: &str) -> String {
 
 /// Returns the value of `U&'…'`, or the name in `U&"…"`.
 fn unicode_value(written: &str) -> Option<String> {
-    match mask::expression(written)? {
+    match mask::parse_expression(written)? {
         NodeEnum::ColumnRef(name) => parse::strings(&name.fields).pop(),
-        constant => parse::constant(&Node { node: Some(constant) }).map(str::to_owned),
+        constant => parse::string_constant(&Node { node: Some(constant) }).map(str::to_owned),
     }
 }
 
 /// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
-fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
+fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     let mut tokens = pg_query::scan_tokens(text).ok()?;
     tokens.retain(|it| !matches!(it.token(), Token::SqlComment | Token::CComment));
     let written = |token: &ScanToken| {
@@ -145,20 +151,22 @@ fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
                 let value =
                     if kind == Token::Sconst { string_value(word) } else { unicode_value(word)? };
                 // A part of a statement may end inside quotes.
-                let inner = string_depth.checked_sub(1).and_then(|depth| names_in(&value, depth));
+                let inner = string_depth
+                    .checked_sub(1)
+                    .and_then(|depth| possible_relation_names(&value, depth));
                 let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
-                found.extend(
-                    inner.unwrap_or_else(|| value.split(is_separator).flat_map(as_name).collect()),
-                );
-                found.extend(as_name(&value));
+                found.extend(inner.unwrap_or_else(|| {
+                    value.split(is_separator).flat_map(candidate_names).collect()
+                }));
+                found.extend(candidate_names(&value));
             }
             // `orders%ROWTYPE` and `orders.id%TYPE`.
             _ if position.expects_name || matches!(rest, ["%", ..] | [".", _, "%", ..]) => {
-                found.insert(identifier(word));
+                found.insert(normalize_identifier(word));
             }
             // A relation is also a type: `r orders;` and `x::orders`.
             Token::Ident if is_type_position(words.get(..at).unwrap_or_default()) => {
-                found.insert(identifier(word));
+                found.insert(normalize_identifier(word));
             }
             _ => {}
         }
@@ -221,12 +229,12 @@ impl ListPosition {
 mod tests {
     use super::*;
 
-    fn names_t(text: &str) -> bool {
-        names_in(text, STRING_DEPTH_MAX).is_none_or(|names| names.contains("t"))
+    fn mentions_table_t(text: &str) -> bool {
+        possible_relation_names(text, STRING_DEPTH_MAX).is_none_or(|names| names.contains("t"))
     }
 
     #[test]
-    fn a_relation_is_found_wherever_a_body_can_name_one() {
+    fn relation_names_are_found_in_static_and_dynamic_sql() {
         for text in [
             "SELECT 1 FROM T",
             "SELECT 1 FROM /* a */ ONLY (app.\"t\")",
@@ -256,7 +264,7 @@ mod tests {
             "EXECUTE format('DELETE FROM %I', 't')",
             "SELECT 1 FROM U&\"\\0074\"",
         ] {
-            assert!(names_t(text), "{text}");
+            assert!(mentions_table_t(text), "{text}");
         }
     }
 
@@ -271,7 +279,7 @@ mod tests {
             r#"SELECT U&'\20ac' FROM U&"\0075""#,
             "RAISE EXCEPTION 'the value t is wrong'",
         ] {
-            assert!(!names_t(text), "{text}");
+            assert!(!mentions_table_t(text), "{text}");
         }
     }
 }

@@ -67,7 +67,7 @@ impl SqlFragment {
 /// The SQL fragments and the variables of a body.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlpgsqlBody {
-    pub(crate) pieces: Vec<SqlFragment>,
+    pub(crate) fragments: Vec<SqlFragment>,
     /// The names of variables and arguments. Each may have fields.
     pub(crate) variables: BTreeSet<String>,
 }
@@ -76,7 +76,7 @@ pub(crate) struct PlpgsqlBody {
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
     limits::check(text).ok()?;
     let opens = |word: &&str| BLOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
-    if words_of(text).filter(opens).count() > BLOCKS_MAX {
+    if split_words(text).filter(opens).count() > BLOCKS_MAX {
         return None;
     }
     // The parser does not report aliases, so reads of a trigger's rows under another name would be missed.
@@ -91,7 +91,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
             let given = |type_name: &str| {
                 let named = names.iter().filter(|name| !name.is_empty());
                 let named: BTreeSet<String> =
-                    named.map(|name| crate::mask_sql::mask::quoted(name)).collect();
+                    named.map(|name| crate::mask_sql::mask::quote_ident(name)).collect();
                 let typed: Vec<String> = named.iter().map(|n| format!("{n} {type_name}")).collect();
                 typed.join(", ")
             };
@@ -100,15 +100,16 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
             ["text", "record"].into_iter().flat_map(of_type).collect()
         }
     };
-    let declared = declared(text)?;
+    let declared = variable_initializers(text)?;
     let tag = (0..).map(|n| format!("$w{n}$")).find(|tag| !text.contains(tag.as_str()))?;
     forms.iter().find_map(|(given, returns)| {
         let create = format!(
             "CREATE FUNCTION f({given}) RETURNS {returns} LANGUAGE plpgsql AS {tag}{text}{tag}"
         );
         let parsed = pg_query::parse_plpgsql(&create).ok()?;
-        let mut body = read(&parsed).filter(|_| refcursors::are_its_own(&parsed))?;
-        body.pieces.extend(declared.iter().cloned());
+        let mut body =
+            body_from_json(&parsed).filter(|_| refcursors::uses_only_own_cursors(&parsed))?;
+        body.fragments.extend(declared.iter().cloned());
         Some(body)
     })
 }
@@ -126,7 +127,7 @@ fn declares_alias(text: &str) -> bool {
     })
 }
 
-fn words_of(text: &str) -> impl Iterator<Item = &str> {
+fn split_words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
@@ -134,7 +135,7 @@ fn words_of(text: &str) -> impl Iterator<Item = &str> {
 ///
 /// The parser's output omits them for records, so all are read from the source. If something else
 /// is mistaken for a declaration, it is either analysed twice or makes the body unknown (E2).
-fn declared(text: &str) -> Option<Vec<SqlFragment>> {
+fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
     let scanned = pg_query::scan(text).ok()?;
     let is_comment = |t: Token| matches!(t, Token::SqlComment | Token::CComment);
     let words: Vec<(Token, usize, &str)> = scanned
@@ -175,7 +176,7 @@ fn declared(text: &str) -> Option<Vec<SqlFragment>> {
     Some(found)
 }
 
-fn read(parsed: &Json) -> Option<PlpgsqlBody> {
+fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
     let mut body = PlpgsqlBody::default();
     let mut open = vec![parsed];
     while let Some(value) = open.pop() {
@@ -193,7 +194,7 @@ fn read(parsed: &Json) -> Option<PlpgsqlBody> {
                         body.variables.extend(refname.map(str::to_owned));
                     }
                     if name == "PLpgSQL_expr" {
-                        body.pieces.extend(pieces(value)?);
+                        body.fragments.extend(sql_fragments(value)?);
                     } else {
                         open.push(value);
                     }
@@ -207,18 +208,18 @@ fn read(parsed: &Json) -> Option<PlpgsqlBody> {
 
 /// Returns the SQL fragments of an expression. Its parse mode identifies it as a statement, a value
 /// or an assignment.
-fn pieces(expression: &Json) -> Option<Vec<SqlFragment>> {
+fn sql_fragments(expression: &Json) -> Option<Vec<SqlFragment>> {
     let text = expression.get("query")?.as_str()?;
     match expression.get("parseMode")?.as_u64()? {
         0 => Some(vec![SqlFragment::Statement(text.to_owned())]),
         2 => Some(vec![SqlFragment::Value(text.to_owned())]),
-        3..=5 => assignment(text),
+        3..=5 => split_assignment(text),
         _ => None,
     }
 }
 
 /// Splits `name[…] := value` into its value and its subscripts.
-fn assignment(text: &str) -> Option<Vec<SqlFragment>> {
+fn split_assignment(text: &str) -> Option<Vec<SqlFragment>> {
     let tokens = pg_query::scan(text).ok()?.tokens;
     let mut depth = 0_u32;
     for token in &tokens {
@@ -261,21 +262,21 @@ pub(crate) fn uses_whole_rows(piece: &SqlFragment) -> bool {
 mod tests {
     use super::*;
 
-    fn of_trigger(text: &str) -> Option<Vec<String>> {
+    fn trigger_fragments(text: &str) -> Option<Vec<String>> {
         let body = parse(text, None)?;
         let mut pieces: Vec<String> =
-            body.pieces.iter().map(|p| p.text().trim().to_owned()).collect();
+            body.fragments.iter().map(|p| p.text().trim().to_owned()).collect();
         pieces.sort();
         Some(pieces)
     }
 
     #[test]
-    fn a_body_is_its_sql() {
+    fn sql_fragments_are_extracted_from_a_body() {
         let text = "DECLARE n int := 5; a int[]; BEGIN
             IF TG_OP = 'DELETE' THEN INSERT INTO log VALUES (OLD.id); RETURN OLD; END IF;
             NEW.at := now(); a[f(2)] = 7;
             SELECT max(id) INTO n FROM log; RETURN NEW; END";
-        let found = of_trigger(text).expect("known");
+        let found = trigger_fragments(text).expect("known");
         for piece in ["5", "TG_OP = 'DELETE'", "INSERT INTO log VALUES (OLD.id)", "now()"] {
             assert!(found.iter().any(|p| p == piece), "{piece}: {found:?}");
         }
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_records_begin_with_is_sql_too() {
+    fn record_variable_initializers_are_extracted() {
         for declaration in [
             "r record := ROW(f(1));",
             "r CONSTANT record = ROW(f(1));",
@@ -301,20 +302,20 @@ mod tests {
                     "BEGIN IF (SELECT declare.cursor FROM t declare) THEN DECLARE {declaration} BEGIN NULL; END; END IF; END"
                 ),
             ] {
-                let found = of_trigger(&text).unwrap_or_else(|| panic!("{text}"));
+                let found = trigger_fragments(&text).unwrap_or_else(|| panic!("{text}"));
                 assert!(found.iter().any(|p| p == "ROW(f(1))"), "{text}: {found:?}");
             }
         }
     }
 
     #[test]
-    fn comments_end_where_the_server_ends_them() {
+    fn line_comments_end_at_a_carriage_return() {
         let text = "BEGIN -- count\r DELETE FROM payments;\n RETURN NEW; END";
-        assert_eq!(of_trigger(text), Some(vec!["DELETE FROM payments".to_owned()]));
+        assert_eq!(trigger_fragments(text), Some(vec!["DELETE FROM payments".to_owned()]));
     }
 
     #[test]
-    fn what_is_not_written_out_is_not_known() {
+    fn dynamic_unsupported_or_malformed_bodies_are_rejected() {
         for text in [
             "BEGIN EXECUTE 'DELETE FROM log'; RETURN NEW; END",
             "BEGIN CALL p(); RETURN NEW; END",
@@ -325,14 +326,14 @@ mod tests {
             "BEGIN RETURN NEW",
             "RETURN NEW",
         ] {
-            assert_eq!(of_trigger(text), None, "{text}");
+            assert_eq!(trigger_fragments(text), None, "{text}");
         }
         let deep = format!("{}NULL;{}", "BEGIN ".repeat(9_000), " END;".repeat(9_000));
-        assert_eq!(of_trigger(&deep), None);
+        assert_eq!(trigger_fragments(&deep), None);
     }
 
     #[test]
-    fn functions_return_in_several_ways() {
+    fn every_return_form_parses_with_arguments_as_variables() {
         let names = ["i".to_owned(), "Total".to_owned(), String::new()];
         for text in [
             "BEGIN RETURN i + 1; END",
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_rows_are_told_from_columns() {
+    fn whole_row_use_of_new_or_old_is_distinguished_from_column_use() {
         let value = |text: &str| uses_whole_rows(&SqlFragment::Value(text.to_owned()));
         assert!(
             value("to_jsonb(OLD)") && value("NEW.*") && value("ROW(new.*)") && value("\"new\"")

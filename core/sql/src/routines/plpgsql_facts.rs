@@ -15,12 +15,12 @@ use crate::routines::plpgsql::{self, SqlFragment};
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
-    pub(crate) fn piece(&mut self, piece: &SqlFragment) -> bool {
+    pub(crate) fn analyze_fragment(&mut self, piece: &SqlFragment) -> bool {
         match piece {
             SqlFragment::Value(value) => {
                 let query = parse::parse_query(&format!("SELECT {value}"));
                 query.is_ok_and(|mut query| {
-                    self.select_stmt(&mut query);
+                    self.analyze_select(&mut query);
                     true
                 })
             }
@@ -29,7 +29,7 @@ impl Analyzer<'_> {
                     .stmts
                     .iter_mut()
                     .filter_map(|raw: &mut pb::RawStmt| raw.stmt.as_deref_mut());
-                statements.for_each(|statement| self.statement(statement));
+                statements.for_each(|statement| self.analyze_statement(statement));
                 true
             }),
         }
@@ -39,7 +39,7 @@ impl Analyzer<'_> {
 impl CodeTracker {
     /// Returns the reads and calls of a trigger function on `relation`, or `None` if it may do
     /// anything else. Without a relation, NEW and OLD may have any columns.
-    pub(crate) fn trigger(
+    pub(crate) fn trigger_facts(
         &mut self,
         relation: Option<&Relation>,
         oid: u32,
@@ -49,15 +49,15 @@ impl CodeTracker {
         let catalog = resolver.catalog;
         let function = catalog.function_by_oid(oid)?;
         if function.language != "plpgsql" {
-            return self.harmless(oid, resolver, script);
+            return self.facts_if_read_only(oid, resolver, script);
         }
-        let body = catalog.body(oid).filter(|b| b.trigger)?;
-        let names = self.names_inside(function, body, false, resolver)?;
-        self.trigger_code(relation, body.body.as_deref()?, &names, resolver, script)
+        let body = catalog.function_body(oid).filter(|b| b.trigger)?;
+        let names = self.function_name_context(function, body, false, resolver)?;
+        self.trigger_body_facts(relation, body.body.as_deref()?, &names, resolver, script)
     }
 
-    /// Like `trigger`, given the body of the trigger function.
-    pub(crate) fn trigger_code(
+    /// Like `trigger_facts`, given the body of the trigger function.
+    pub(crate) fn trigger_body_facts(
         &mut self,
         relation: Option<&Relation>,
         text: &str,
@@ -70,14 +70,14 @@ impl CodeTracker {
             Some(relation) => RangeEntry::relation(catalog, relation, alias, true),
             None => RangeEntry::derived(alias),
         };
-        self.plpgsql(text, None, &[row("new"), row("old")], names, resolver, script)
+        self.plpgsql_body_facts(text, None, &[row("new"), row("old")], names, resolver, script)
     }
 
     /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
     ///
     /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
     /// further names with fields, such as NEW and OLD.
-    pub(crate) fn plpgsql(
+    pub(crate) fn plpgsql_body_facts(
         &mut self,
         text: &str,
         arguments: Option<&[String]>,
@@ -87,11 +87,11 @@ impl CodeTracker {
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
         let levels = limits::check(text).ok()?;
-        if !function_bodies::reads_alike(text) || !resolver.fits(levels) {
+        if !function_bodies::is_escape_mode_neutral(text) || !resolver.check_stack_room(levels) {
             return None;
         }
         let body = plpgsql::parse(text, arguments)?;
-        self.inside(
+        self.with_body_analyzer(
             names,
             false,
             |below| {
@@ -115,8 +115,8 @@ impl CodeTracker {
                     has_variables: true,
                     ..QueryLevel::default()
                 });
-                below.code.code_words(text, &below.resolver);
-                body.pieces.iter().all(|piece| below.piece(piece))
+                below.code.record_words_as_types(text, &below.resolver);
+                body.fragments.iter().all(|piece| below.analyze_fragment(piece))
             },
             resolver,
             script,

@@ -12,85 +12,85 @@ type OpenCursorVariables = BTreeSet<u64>;
 
 /// Returns true if every FETCH, MOVE and CLOSE in a parsed body follows an OPEN of the same
 /// variable, with no assignment in between.
-pub(crate) fn are_its_own(function: &Json) -> bool {
-    follow(function, &mut OpenCursorVariables::new())
+pub(crate) fn uses_only_own_cursors(function: &Json) -> bool {
+    check_statements(function, &mut OpenCursorVariables::new())
 }
 
 /// Reads a numeric field, which the parser omits if it is 0.
-fn number(fields: &Json, name: &str) -> u64 {
+fn numeric_field(fields: &Json, name: &str) -> u64 {
     fields.get(name).and_then(Json::as_u64).unwrap_or_default()
 }
 
 /// The statement in a node, with its name.
-fn statement(node: &Json) -> Option<(&str, &Json)> {
+fn as_statement(node: &Json) -> Option<(&str, &Json)> {
     let (name, fields) = node.as_object()?.iter().next()?;
     Some((name.as_str(), fields))
 }
 
 /// Checks statements in order. Returns false if one may use a cursor that the body did not open.
-fn follow(node: &Json, opened: &mut OpenCursorVariables) -> bool {
+fn check_statements(node: &Json, opened: &mut OpenCursorVariables) -> bool {
     match node {
-        Json::Array(all) => all.iter().all(|one| step(one, opened)),
-        _ => step(node, opened),
+        Json::Array(all) => all.iter().all(|one| check_statement(one, opened)),
+        _ => check_statement(node, opened),
     }
 }
 
-fn step(node: &Json, opened: &mut OpenCursorVariables) -> bool {
-    let Some((name, fields)) = statement(node) else { return true };
+fn check_statement(node: &Json, opened: &mut OpenCursorVariables) -> bool {
+    let Some((name, fields)) = as_statement(node) else { return true };
     match name {
         "PLpgSQL_stmt_open" => {
-            opened.insert(number(fields, "curvar"));
+            opened.insert(numeric_field(fields, "curvar"));
             true
         }
         "PLpgSQL_stmt_fetch" | "PLpgSQL_stmt_close" => {
-            let is_open = opened.contains(&number(fields, "curvar"));
-            forget_set(fields, opened);
+            let is_open = opened.contains(&numeric_field(fields, "curvar"));
+            forget_reassigned(fields, opened);
             is_open
         }
-        "PLpgSQL_stmt_block" if fields.get("exceptions").is_none() && !may_be_left(fields) => {
-            fields.get("body").is_none_or(|body| follow(body, opened))
+        "PLpgSQL_stmt_block" if fields.get("exceptions").is_none() && !contains_exit(fields) => {
+            fields.get("body").is_none_or(|body| check_statements(body, opened))
         }
         _ => {
             // Nested statements may run repeatedly or not at all. They start with the cursors that
             // stay open in every case, and their OPENs do not count afterwards.
-            forget_set(node, opened);
-            inside(fields, opened)
+            forget_reassigned(node, opened);
+            check_nested_statements(fields, opened)
         }
     }
 }
 
 /// Returns true if a block contains an EXIT, which may leave it early.
-fn may_be_left(fields: &Json) -> bool {
+fn contains_exit(fields: &Json) -> bool {
     match fields {
-        Json::Array(all) => all.iter().any(may_be_left),
+        Json::Array(all) => all.iter().any(contains_exit),
         Json::Object(fields) => {
-            fields.contains_key("PLpgSQL_stmt_exit") || fields.values().any(may_be_left)
+            fields.contains_key("PLpgSQL_stmt_exit") || fields.values().any(contains_exit)
         }
         _ => false,
     }
 }
 
 /// Checks each list of statements nested in `fields`.
-fn inside(fields: &Json, opened: &OpenCursorVariables) -> bool {
+fn check_nested_statements(fields: &Json, opened: &OpenCursorVariables) -> bool {
     match fields {
-        Json::Array(_) => follow(fields, &mut opened.clone()),
-        Json::Object(fields) => fields.values().all(|value| inside(value, opened)),
+        Json::Array(_) => check_statements(fields, &mut opened.clone()),
+        Json::Object(fields) => fields.values().all(|value| check_nested_statements(value, opened)),
         _ => true,
     }
 }
 
 /// Removes from `opened` the variables that a statement or its children assign, because they may
 /// now name any portal.
-fn forget_set(fields: &Json, opened: &mut OpenCursorVariables) {
+fn forget_reassigned(fields: &Json, opened: &mut OpenCursorVariables) {
     match fields {
-        Json::Array(all) => all.iter().for_each(|one| forget_set(one, opened)),
+        Json::Array(all) => all.iter().for_each(|one| forget_reassigned(one, opened)),
         Json::Object(fields) => {
             for (name, value) in fields {
                 match value.as_u64() {
                     Some(number) if matches!(name.as_str(), "varno" | "target") => {
                         opened.remove(&number);
                     }
-                    _ => forget_set(value, opened),
+                    _ => forget_reassigned(value, opened),
                 }
             }
             // The first variable's number is left out.
@@ -109,15 +109,17 @@ fn forget_set(fields: &Json, opened: &mut OpenCursorVariables) {
 mod tests {
     use super::*;
 
-    fn check(declared: &str, body: &str) -> bool {
+    fn is_accepted(declared: &str, body: &str) -> bool {
         let text = format!(
             "CREATE FUNCTION f(a text, k refcursor) RETURNS text LANGUAGE plpgsql AS $$DECLARE r record; n int; {declared} BEGIN {body} RETURN 1; END$$"
         );
-        are_its_own(&pg_query::parse_plpgsql(&text).unwrap_or_else(|e| panic!("{text}: {e}")))
+        uses_only_own_cursors(
+            &pg_query::parse_plpgsql(&text).unwrap_or_else(|e| panic!("{text}: {e}")),
+        )
     }
 
     #[test]
-    fn a_cursor_that_was_opened_here_is_fetched() {
+    fn cursors_opened_by_the_body_are_accepted() {
         for (declared, body) in [
             ("c refcursor;", "OPEN c FOR SELECT 1; FETCH c INTO r; CLOSE c;"),
             (
@@ -131,12 +133,12 @@ mod tests {
             ),
             ("c refcursor;", "IF a = 'x' THEN OPEN c FOR SELECT 1; FETCH c INTO r; END IF;"),
         ] {
-            assert!(check(declared, body), "{declared} {body}");
+            assert!(is_accepted(declared, body), "{declared} {body}");
         }
     }
 
     #[test]
-    fn a_cursor_by_another_name_is_found() {
+    fn unopened_or_reassigned_cursors_are_rejected() {
         for (declared, body) in [
             ("c refcursor := $1;", "FETCH c INTO r;"),
             ("", "FETCH k INTO r;"),
@@ -168,7 +170,7 @@ mod tests {
                 "<<b>> BEGIN LOOP EXIT b WHEN a = 'x'; END LOOP; OPEN c FOR SELECT 1; END b; FETCH c INTO r;",
             ),
         ] {
-            assert!(!check(declared, body), "{declared} {body}");
+            assert!(!is_accepted(declared, body), "{declared} {body}");
         }
     }
 }

@@ -13,7 +13,11 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::ClearLocations;
 
 /// Marks the statement as opaque if `tree` has a call that the analysis did not reach.
-pub(crate) fn refuse(code: &CodeTracker, tree: pb::ParseResult, collector: &mut FactCollector) {
+pub(crate) fn refuse_if_any(
+    code: &CodeTracker,
+    tree: pb::ParseResult,
+    collector: &mut FactCollector,
+) {
     // The analysis stops at what it does not know, and does not look into code that needs an approval anyway.
     let is_complete = collector.facts.defined.code.is_empty()
         && collector
@@ -21,15 +25,16 @@ pub(crate) fn refuse(code: &CodeTracker, tree: pb::ParseResult, collector: &mut 
             .opaque
             .iter()
             .all(|why| matches!(why, OpaqueReason::UntrustedFunction(_)));
-    if is_complete && let Some(name) = find(tree, &code.seen.calls) {
-        collector.opaque(OpaqueReason::UnknownNode(format!("a call of {name} in this clause")));
+    if is_complete && let Some(name) = find_skipped_call(tree, &code.implicit_uses.calls) {
+        collector
+            .mark_opaque(OpaqueReason::UnknownNode(format!("a call of {name} in this clause")));
     }
 }
 
 /// Returns the name of a call whose location is not in `analysed`.
-fn find(mut tree: pb::ParseResult, analysed: &BTreeSet<i32>) -> Option<String> {
+fn find_skipped_call(mut tree: pb::ParseResult, analysed: &BTreeSet<i32>) -> Option<String> {
     let mut skipped = None;
-    tree.stmts.forget_places(&mut |node| {
+    tree.stmts.clear_locations(&mut |node| {
         if let NodeEnum::FuncCall(call) = node
             && !analysed.contains(&call.location)
         {
@@ -46,7 +51,7 @@ mod tests {
     #[test]
     fn a_call_that_was_not_analysed_is_found() {
         let tree = parse::parse("COPY t FROM STDIN WHERE f(g(a))").expect("parses");
-        assert_eq!(find(tree.clone(), &[24].into()).as_deref(), Some("g"));
-        assert_eq!(find(tree, &[24, 26].into()), None);
+        assert_eq!(find_skipped_call(tree.clone(), &[24].into()).as_deref(), Some("g"));
+        assert_eq!(find_skipped_call(tree, &[24, 26].into()), None);
     }
 }

@@ -12,7 +12,7 @@ use crate::statements::query::LOCKS_MAX;
 const FIRST_WITH_ALL: u32 = 170_000;
 
 /// Returns the names of the functions that an older server calls for this syntax.
-fn older_name(node: &NodeEnum) -> Option<&'static [&'static str]> {
+fn legacy_function_names(node: &NodeEnum) -> Option<&'static [&'static str]> {
     Some(match node {
         NodeEnum::JsonFuncExpr(_) => &["json_value", "json_query", "json_exists"],
         NodeEnum::JsonScalarExpr(_) => &["json_scalar"],
@@ -32,17 +32,17 @@ fn older_name(node: &NodeEnum) -> Option<&'static [&'static str]> {
 impl Analyzer<'_> {
     /// Records the user-defined functions that an older server would call where this grammar sees
     /// syntax.
-    pub(crate) fn older_call(&mut self, node: &NodeEnum) {
+    pub(crate) fn record_legacy_call(&mut self, node: &NodeEnum) {
         let catalog = self.resolver.catalog;
         if catalog.base().server_version_num >= FIRST_WITH_ALL {
             return;
         }
-        for name in older_name(node).unwrap_or_default() {
+        for name in legacy_function_names(node).unwrap_or_default() {
             let of_users = |oid: u32| oid >= FIRST_USER_OID;
-            if self.script.made_functions.contains(*name)
+            if self.script.created_functions.contains(*name)
                 || catalog.functions_named(name).any(|f| of_users(f.oid))
             {
-                self.function_name(&[(*name).to_owned()], None);
+                self.record_call(&[(*name).to_owned()], None);
             }
         }
     }
@@ -52,7 +52,7 @@ impl FactCollector {
     /// Checks a call that may take an advisory lock. One lock is fine, and so are a few for rows
     /// taken from a queue. One lock per row of a large table fills PostgreSQL's lock table, which
     /// blocks even new connections.
-    pub(crate) fn advisory_lock(
+    pub(crate) fn check_advisory_lock(
         &mut self,
         name: &str,
         resolver: &mut NameResolver<'_>,
@@ -60,8 +60,8 @@ impl FactCollector {
     ) {
         let locks = name.contains("advisory") && name.contains("lock") && !name.contains("unlock");
         let rows = resolver.levels.iter().any(|level| !level.entries.is_empty());
-        if locks && rows && !clause.takes_few {
-            self.locks_each_row();
+        if locks && rows && !clause.has_small_limit {
+            self.refuse_per_row_locks();
         } else if let Some(level) = resolver.levels.last_mut() {
             level.locks |= locks;
         }
@@ -69,19 +69,23 @@ impl FactCollector {
 
     /// Passes a subquery's advisory locks on to the enclosing query. A correlated subquery takes
     /// them again for each outer row.
-    pub(crate) fn locks_within(&mut self, correlated: bool, resolver: &mut NameResolver<'_>) {
+    pub(crate) fn propagate_subquery_locks(
+        &mut self,
+        correlated: bool,
+        resolver: &mut NameResolver<'_>,
+    ) {
         if correlated {
-            return self.locks_each_row();
+            return self.refuse_per_row_locks();
         }
         if let Some(around) = resolver.levels.last_mut() {
             around.locks = true;
         }
     }
 
-    fn locks_each_row(&mut self) {
+    fn refuse_per_row_locks(&mut self) {
         let why = format!(
             "that takes an advisory lock for each row (take locks one at a time, or use LIMIT {LOCKS_MAX} or less without ORDER BY)"
         );
-        self.opaque(OpaqueReason::UntrustedFunction(why));
+        self.mark_opaque(OpaqueReason::UntrustedFunction(why));
     }
 }

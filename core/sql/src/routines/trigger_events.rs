@@ -23,7 +23,7 @@ impl WriteEvents {
     pub(crate) const ANY: Self = Self { kinds: u8::MAX, columns: None };
 
     /// Returns the ways in which a statement itself writes its tables.
-    pub(crate) fn of(facts: &StatementFacts, catalog: &Catalog) -> Self {
+    pub(crate) fn from_facts(facts: &StatementFacts, catalog: &Catalog) -> Self {
         let bits = |kind: &K| match kind {
             K::Select | K::Notify | K::Transaction => 0,
             K::Insert | K::CopyIn if !facts.rows.upserts => INSERT,
@@ -49,25 +49,25 @@ impl WriteEvents {
     }
 
     /// Returns true if the write changes existing rows, which foreign keys may refer to.
-    pub(crate) fn cascades(&self) -> bool {
+    pub(crate) fn can_cascade(&self) -> bool {
         self.kinds & !INSERT != 0
     }
 
     /// Returns the ways in which the write can reach the table `oid`, also through foreign key actions.
-    pub(crate) fn at(&self, oid: u32, catalog: &Catalog, reached: &BTreeSet<u32>) -> Self {
+    pub(crate) fn for_table(&self, oid: u32, catalog: &Catalog, reached: &BTreeSet<u32>) -> Self {
         let acts = catalog
             .constraints(oid)
             .any(|key| key.relation == oid && key.acts && reached.contains(&key.referenced));
-        if acts && self.cascades() { self.cascaded() } else { self.clone() }
+        if acts && self.can_cascade() { self.cascade_events() } else { self.clone() }
     }
 
     /// Returns the ways in which a foreign key's action writes. `ON DELETE SET NULL` is an update.
-    pub(crate) fn cascaded(&self) -> Self {
+    pub(crate) fn cascade_events(&self) -> Self {
         Self { kinds: self.kinds | UPDATE, columns: None }
     }
 
     /// Adds the delete and the insert with which PostgreSQL moves an updated row to another partition.
-    pub(crate) fn with_moves(&self, table: &Relation) -> Self {
+    pub(crate) fn with_partition_moves(&self, table: &Relation) -> Self {
         let may_move = self.kinds & UPDATE != 0
             && (table.kind == RelationKind::PartitionedTable || !table.parents.is_empty());
         Self {
@@ -77,13 +77,13 @@ impl WriteEvents {
     }
 
     /// Returns false if `hook` is a trigger that the write cannot fire.
-    pub(crate) fn can_run(&self, hook: &RelationHook, catalog: &Catalog) -> bool {
+    pub(crate) fn can_fire(&self, hook: &RelationHook, catalog: &Catalog) -> bool {
         let (Some(table), HookEvent::Trigger) =
             (catalog.relation_by_oid(hook.relation), hook.event)
         else {
             return true;
         };
-        let kinds = self.with_moves(table).kinds;
+        let kinds = self.with_partition_moves(table).kinds;
         let is_written = |number: &i16| {
             let column = table.columns.iter().find(|it| it.number == *number);
             column

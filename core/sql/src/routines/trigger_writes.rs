@@ -37,15 +37,15 @@ pub fn trigger_writes(
         true => with_cascades(catalog, written),
         false => written,
     };
-    let events = |oid| WriteEvents::of(facts, catalog).at(oid, catalog, &written);
+    let events = |oid| WriteEvents::from_facts(facts, catalog).for_table(oid, catalog, &written);
     let hooked = written.iter().filter(|oid| catalog.hooks(**oid).next().is_some());
     let triggers: Vec<_> =
-        hooked.flat_map(|oid| triggers_of(catalog, *oid, events(*oid))).collect();
+        hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
     if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
-    let find = || Ok(follow(triggers.clone(), catalog, names));
-    let writes = parse::with_stack("", 0, find).unwrap_or_default();
+    let find = || Ok(collect_writes(triggers.clone(), catalog, names));
+    let writes = parse::with_enough_stack("", 0, find).unwrap_or_default();
     let used = |(oid, columns)| {
         let Relation { schema, name, .. } = catalog.relation_by_oid(oid)?;
         let (schema, name) = (schema.clone(), name.clone());
@@ -61,12 +61,12 @@ pub(crate) fn written_by_triggers_of(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Vec<u32> {
-    let triggers: Vec<_> = triggers_of(catalog, oid, events).collect();
+    let triggers: Vec<_> = fired_triggers(catalog, oid, events).collect();
     if triggers.is_empty() {
         return Vec::new();
     }
-    let find = || Ok(follow(triggers.clone(), catalog, names));
-    parse::with_stack("", 0, find).unwrap_or_default().into_keys().collect()
+    let find = || Ok(collect_writes(triggers.clone(), catalog, names));
+    parse::with_enough_stack("", 0, find).unwrap_or_default().into_keys().collect()
 }
 
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
@@ -82,14 +82,14 @@ fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u3
 /// A function to analyse, with the relation whose trigger runs it and the trigger's arguments.
 type TriggerCall<'c> = (&'c Function, &'c Relation, &'c [String]);
 
-fn triggers_of(
+fn fired_triggers(
     catalog: &Catalog,
     oid: u32,
     events: WriteEvents,
 ) -> impl Iterator<Item = TriggerCall<'_>> {
     let triggers = catalog
         .hooks(oid)
-        .filter(move |hook| hook.event == HookEvent::Trigger && events.can_run(hook, catalog));
+        .filter(move |hook| hook.event == HookEvent::Trigger && events.can_fire(hook, catalog));
     triggers.filter_map(move |hook| {
         let function = catalog.function_by_oid(hook.function)?;
         Some((function, catalog.relation_by_oid(oid)?, hook.arguments.as_slice()))
@@ -97,7 +97,7 @@ fn triggers_of(
 }
 
 /// Returns `None` if a body does not fit on this stack.
-fn follow<'c>(
+fn collect_writes<'c>(
     mut calls: Vec<TriggerCall<'c>>,
     catalog: &'c Catalog,
     names: &NameContext,
@@ -112,7 +112,7 @@ fn follow<'c>(
             continue;
         };
         let Ok(levels) = limits::check(text) else { continue };
-        if !parse::fits_here(levels) {
+        if !parse::fits_on_stack(levels) {
             return None;
         }
         let found: Vec<(u32, BTreeSet<String>)> = match analyze_body(function, text, catalog, names)
@@ -122,12 +122,12 @@ fn follow<'c>(
                 calls.extend(called.map(|function| (function, relation, arguments)));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
-            None => writes_by_words(call, text, catalog),
+            None => guess_writes_from_words(call, text, catalog),
         };
         for (oid, columns) in found {
             let reached = with_cascades(catalog, BTreeSet::from([oid]));
             calls.extend(
-                reached.into_iter().flat_map(|oid| triggers_of(catalog, oid, WriteEvents::ANY)),
+                reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY)),
             );
             writes.entry(oid).or_default().extend(columns);
         }
@@ -150,34 +150,34 @@ pub(crate) fn analyze_body(
 ) -> Option<StatementFacts> {
     let body = catalog.function_body(function.oid)?;
     let pieces = match function.language.as_str() {
-        "plpgsql" => plpgsql::parse(text, (!body.trigger).then_some(&body.arguments))?.pieces,
+        "plpgsql" => plpgsql::parse(text, (!body.trigger).then_some(&body.arguments))?.fragments,
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
         _ => return None,
     };
     let mut walk = Analyzer::new(catalog.into(), names, None);
-    let names = walk.code.names_inside(function, body, false, &walk.resolver)?;
+    let names = walk.code.function_name_context(function, body, false, &walk.resolver)?;
     let mut walk = Analyzer::new(catalog.into(), &names, None);
     // Variables are unknown names here. That does not affect which relations are written.
-    let is_known = pieces.iter().all(|piece| walk.piece(piece));
+    let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
     is_known.then(|| walk.into_facts())
 }
 
 /// Guesses the writes of a body from its words.
-fn writes_by_words(
+fn guess_writes_from_words(
     (_, own, arguments): TriggerCall<'_>,
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
-    let tokens = derived_columns::tokens(text);
+    let tokens = derived_columns::tokenize(text);
     let followed = audit_triggers::FunctionWriteCache::default();
     let code = audit_triggers::TriggerBodyScan {
         catalog,
-        own,
+        trigger_table: own,
         arguments,
         tokens: &tokens,
-        followed: &followed,
+        cache: &followed,
     };
-    let columns = code.stored().into_iter().flat_map(|stored| stored.columns);
+    let columns = code.written_columns().into_iter().flat_map(|stored| stored.columns);
     let named = columns.filter_map(|at| {
         let relation = catalog.relation_by_oid(at.relation)?;
         let column = relation.columns.iter().find(|column| column.number == at.column)?;

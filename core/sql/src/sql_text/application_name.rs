@@ -23,28 +23,28 @@ impl Analysis {
     ///
     /// Fails if a name is set in any other way than by a top-level SET with a constant. The
     /// statement must not run then.
-    pub fn labelled(
+    pub fn labelled_sql(
         &self,
         catalog: &Catalog,
         names: &NameContext,
         label: &LabelText,
     ) -> Result<Option<String>, OpaqueReason> {
-        parse::with_stack(&self.text, 0, || {
-            let mut tree = parse::parse(&qualify::written(&self.text, &self.qualified))?;
+        parse::with_enough_stack(&self.text, 0, || {
+            let mut tree = parse::parse(&qualify::insert_qualifiers(&self.text, &self.qualifiers))?;
             let changes = RelationChangeList::default();
             let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
             let mut changed = false;
             for raw in &mut tree.stmts {
                 let Some(statement) = raw.stmt.as_deref_mut() else { continue };
                 match statement.node.as_mut() {
-                    Some(NodeEnum::VariableSetStmt(set)) if is_name(set) => {
-                        changed |= put_label(set, label)?;
+                    Some(NodeEnum::VariableSetStmt(set)) if is_application_name(set) => {
+                        changed |= prepend_label(set, label)?;
                     }
-                    _ => walk.statement(statement),
+                    _ => walk.analyze_statement(statement),
                 }
             }
             if walk.collector.facts.settings.contains(APPLICATION_NAME) {
-                return Err(elsewhere());
+                return Err(unsupported_change_error());
             }
             if !changed {
                 return Ok(Some(None));
@@ -58,25 +58,25 @@ impl Analysis {
     }
 }
 
-fn is_name(set: &pb::VariableSetStmt) -> bool {
+fn is_application_name(set: &pb::VariableSetStmt) -> bool {
     set.name.eq_ignore_ascii_case(APPLICATION_NAME)
 }
 
-fn elsewhere() -> OpaqueReason {
+fn unsupported_change_error() -> OpaqueReason {
     OpaqueReason::Session(format!("{APPLICATION_NAME} can only be changed by SET with a constant"))
 }
 
 /// Prefixes the value of a SET with the label. Returns false if the statement has no value.
-fn put_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<bool, OpaqueReason> {
+fn prepend_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<bool, OpaqueReason> {
     if set.kind() != pb::VariableSetKind::VarSetValue {
         return Ok(false);
     }
-    let [value] = set.args.as_mut_slice() else { return Err(elsewhere()) };
+    let [value] = set.args.as_mut_slice() else { return Err(unsupported_change_error()) };
     match value.node.as_mut() {
         Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Sval(text)), .. })) => {
             text.sval = label.application_name(&text.sval);
             Ok(true)
         }
-        _ => Err(elsewhere()),
+        _ => Err(unsupported_change_error()),
     }
 }

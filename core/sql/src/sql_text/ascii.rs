@@ -12,17 +12,17 @@ use crate::syntax_tree::parse;
 /// Converts `text` to ASCII. Returns `None` if it does not parse, or if it has non-ASCII characters
 /// in a `U&''` literal with a UESCAPE clause.
 #[must_use]
-pub fn in_ascii(text: &str) -> Option<String> {
+pub fn to_ascii_sql(text: &str) -> Option<String> {
     if text.is_ascii() {
         return Some(text.to_owned());
     }
-    let written = written(text)?;
+    let written = escape_non_ascii(text)?;
     let means_the_same =
         || Ok(Some(parse::same_statements(parse::parse(text)?, parse::parse(&written)?)));
-    parse::with_stack(text, 0, means_the_same).is_ok_and(|same| same).then_some(written)
+    parse::with_enough_stack(text, 0, means_the_same).is_ok_and(|same| same).then_some(written)
 }
 
-fn written(text: &str) -> Option<String> {
+fn escape_non_ascii(text: &str) -> Option<String> {
     let tokens = pg_query::scan_tokens(text).ok()?;
     let mut out = String::with_capacity(text.len() * 2);
     let mut done = 0;
@@ -36,7 +36,7 @@ fn written(text: &str) -> Option<String> {
         done = end;
         let is = |token: &ScanToken, kind: Token| token.token == kind as i32;
         if is(token, Token::SqlComment) || is(token, Token::CComment) {
-            comment(piece, &mut out);
+            write_comment(piece, &mut out);
         } else if is(token, Token::Sconst) {
             if out.ends_with(['n', 'N'])
                 && place > 0
@@ -48,17 +48,17 @@ fn written(text: &str) -> Option<String> {
             }
             // The preceding character may be a letter: `date'…'`.
             out.push_str(" E'");
-            string(piece, &mut out)?;
+            write_string(piece, &mut out)?;
             out.push('\'');
         } else if is(token, Token::Ident) {
             out.push_str(" U&\"");
-            identifier(piece, &mut out)?;
+            write_identifier(piece, &mut out)?;
             out.push('"');
         } else if is(token, Token::Usconst) || is(token, Token::Uident) {
             if tokens.get(place + 1).is_some_and(|next| is(next, Token::Uescape)) {
                 return None;
             }
-            piece.chars().for_each(|c| unicode(c, &mut out));
+            piece.chars().for_each(|c| write_unicode_char(c, &mut out));
         } else {
             return None;
         }
@@ -67,12 +67,12 @@ fn written(text: &str) -> Option<String> {
     Some(out)
 }
 
-fn comment(piece: &str, out: &mut String) {
+fn write_comment(piece: &str, out: &mut String) {
     out.extend(piece.chars().map(|c| if c.is_ascii() { c } else { '?' }));
 }
 
 /// Writes one character of a `U&''` or `U&""` literal.
-fn unicode(character: char, out: &mut String) {
+fn write_unicode_char(character: char, out: &mut String) {
     if character.is_ascii() {
         out.push(character);
     } else {
@@ -83,7 +83,7 @@ fn unicode(character: char, out: &mut String) {
 
 /// Writes an identifier as the contents of `U&""`. Like PostgreSQL, folds only the ASCII letters of
 /// an unquoted identifier to lower case.
-fn identifier(piece: &str, out: &mut String) -> Option<()> {
+fn write_identifier(piece: &str, out: &mut String) -> Option<()> {
     let quoted = piece.strip_prefix('"').map(|rest| rest.strip_suffix('"'));
     let (name, small) = match quoted {
         Some(inside) => (inside?, false),
@@ -92,15 +92,15 @@ fn identifier(piece: &str, out: &mut String) -> Option<()> {
     for character in name.chars() {
         match character {
             '\\' => out.push_str("\\\\"),
-            character if small => unicode(character.to_ascii_lowercase(), out),
-            character => unicode(character, out),
+            character if small => write_unicode_char(character.to_ascii_lowercase(), out),
+            character => write_unicode_char(character, out),
         }
     }
     Some(())
 }
 
 /// Writes one character of an `E''` literal.
-fn escaped(character: char, out: &mut String) {
+fn write_escaped_char(character: char, out: &mut String) {
     match character {
         '\\' => out.push_str("\\\\"),
         '\'' => out.push_str("''"),
@@ -111,11 +111,11 @@ fn escaped(character: char, out: &mut String) {
 }
 
 /// Writes a string constant of any form as the contents of `E''`.
-fn string(piece: &str, out: &mut String) -> Option<()> {
+fn write_string(piece: &str, out: &mut String) -> Option<()> {
     if piece.starts_with('$') {
         let tag = piece.get(..=piece.get(1..)?.find('$')? + 1)?;
         let inside = piece.strip_prefix(tag)?.strip_suffix(tag)?;
-        inside.chars().for_each(|character| escaped(character, out));
+        inside.chars().for_each(|character| write_escaped_char(character, out));
         return Some(());
     }
     let quotes_by_backslash = piece.starts_with(['e', 'E']);
@@ -124,7 +124,7 @@ fn string(piece: &str, out: &mut String) -> Option<()> {
         match character {
             '\\' if quotes_by_backslash => match rest.next()? {
                 // It stands for itself.
-                next if !next.is_ascii() => escaped(next, out),
+                next if !next.is_ascii() => write_escaped_char(next, out),
                 next => out.extend(['\\', next]),
             },
             '\'' if rest.peek() == Some(&'\'') => {
@@ -132,15 +132,15 @@ fn string(piece: &str, out: &mut String) -> Option<()> {
                 out.push_str("''");
             }
             // The constant ends here, or continues on another line.
-            '\'' => to_next_part(&mut rest),
-            character => escaped(character, out),
+            '\'' => skip_to_next_part(&mut rest),
+            character => write_escaped_char(character, out),
         }
     }
     Some(())
 }
 
 /// Skips the white space and line comments between the parts of a multi-line string constant.
-fn to_next_part(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
+fn skip_to_next_part(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
     while let Some(character) = rest.next() {
         match character {
             '\'' => return,

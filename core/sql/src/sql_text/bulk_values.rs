@@ -50,16 +50,16 @@ enum BulkValueClass<'t> {
 
 /// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
 /// if there is nothing to remove, or if the rows are not plain.
-pub(crate) fn without_repeats(text: &str) -> Option<String> {
+pub(crate) fn remove_similar_rows(text: &str) -> Option<String> {
     if !(WHOLE_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
     }
     let bytes = text.as_bytes();
-    let list = first_list(bytes)?;
+    let list = first_row_offset(bytes)?;
     let mut out = text.get(..list)?.to_owned();
     let (mut at, mut kept, mut seen) = (list, 0, HashSet::new());
     loop {
-        let (end, looks) = row(bytes, at)?;
+        let (end, looks) = scan_row(bytes, at)?;
         if seen.insert(looks) || kept < KEPT_ROWS {
             kept += 1;
             if out.len() > list {
@@ -82,16 +82,16 @@ fn skip_space(text: &[u8], from: usize) -> usize {
 }
 
 /// The letters, digits and underscores from `at` on.
-fn word(text: &[u8], at: usize) -> &[u8] {
+fn word_at(text: &[u8], at: usize) -> &[u8] {
     let rest = text.get(at..).unwrap_or_default();
     let length = rest.iter().take_while(|b| b.is_ascii_alphanumeric() || **b == b'_').count();
     rest.get(..length).unwrap_or_default()
 }
 
 /// Returns the offset of the first row in `INSERT INTO name (names) VALUES (`.
-fn first_list(text: &[u8]) -> Option<usize> {
+fn first_row_offset(text: &[u8]) -> Option<usize> {
     let mut at = skip_space(text, 0);
-    if !word(text, at).eq_ignore_ascii_case(b"insert") {
+    if !word_at(text, at).eq_ignore_ascii_case(b"insert") {
         return None;
     }
     loop {
@@ -100,7 +100,7 @@ fn first_list(text: &[u8]) -> Option<usize> {
             b'"' => at += 2 + text.get(at + 1..)?.iter().position(|byte| *byte == b'"')?,
             b'(' | b')' | b',' | b'.' => at += 1,
             byte if byte.is_ascii_alphabetic() || byte == b'_' => {
-                let word = word(text, at);
+                let word = word_at(text, at);
                 at += word.len();
                 if word.eq_ignore_ascii_case(b"values") {
                     let row = skip_space(text, at);
@@ -113,13 +113,13 @@ fn first_list(text: &[u8]) -> Option<usize> {
 }
 
 /// Scans the row at `at`. Returns its end and the classes of its values.
-fn row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> {
+fn scan_row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> {
     if text.get(at) != Some(&b'(') {
         return None;
     }
     let (mut at, mut looks) = (at + 1, Vec::new());
     loop {
-        let (end, look) = value(text, skip_space(text, at))?;
+        let (end, look) = scan_value(text, skip_space(text, at))?;
         looks.push(look);
         at = skip_space(text, end);
         match text.get(at)? {
@@ -131,7 +131,7 @@ fn row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> {
 }
 
 /// Scans one value: a number, a plain string without a backslash, or a keyword such as NULL.
-fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
+fn scan_value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
     match *text.get(at)? {
         b'\'' => {
             let end = string_end(text, at + 1)?;
@@ -140,7 +140,7 @@ fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
             if text.get(end..end + 2) != Some(b"::") {
                 return Some((end, BulkValueClass::Text { cast: None, mask }));
             }
-            let cast = word(text, end + 2);
+            let cast = word_at(text, end + 2);
             let known = CASTS.into_iter().find(|known| known.as_bytes() == cast)?;
             Some((end + 2 + cast.len(), BulkValueClass::Text { cast: Some(known), mask }))
         }
@@ -154,7 +154,7 @@ fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
             plain.then_some((from + length, BulkValueClass::Number))
         }
         _ => {
-            let word = word(text, at);
+            let word = word_at(text, at);
             let known = ["null", "true", "false", "default"];
             let known =
                 known.into_iter().find(|known| word.eq_ignore_ascii_case(known.as_bytes()))?;
@@ -180,7 +180,7 @@ fn string_end(text: &[u8], from: usize) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn insert(rows: impl Iterator<Item = String>) -> String {
+    fn insert_sql(rows: impl Iterator<Item = String>) -> String {
         format!(
             "INSERT INTO \"r\" (id, note) VALUES {} ON CONFLICT DO NOTHING",
             rows.collect::<Vec<_>>().join(", ")
@@ -188,35 +188,37 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_look_alike_are_left_out() {
-        let text = insert(
+    fn bulk_inserts_are_shortened_by_dropping_similar_rows() {
+        let text = insert_sql(
             (0..40_000)
                 .map(|n| format!("({n}, 'it''s, (no. {n}', -1.5, NULL, '2025-01-01'::date)")),
         );
-        let short = without_repeats(&text).expect("shorter");
+        let short = remove_similar_rows(&text).expect("shorter");
         assert!(short.len() < 12_000 && short.ends_with(") ON CONFLICT DO NOTHING"), "{short}");
         assert_eq!(short.matches("it''s").count(), KEPT_ROWS);
         assert!(writ_sql_tree::parse(&short).is_ok());
         // The one that looks otherwise stays.
         let other =
             |n: u32| if n == 30_000 { "(DEFAULT, 'x')".to_owned() } else { format!("({n}, 'b')") };
-        let short = without_repeats(&insert((0..60_000).map(other))).expect("shorter");
+        let short = remove_similar_rows(&insert_sql((0..60_000).map(other))).expect("shorter");
         assert!(short.contains("DEFAULT") && short.len() < 12_000);
         let masked =
             |n: u32| if n == 30_000 { "(1, '***')".to_owned() } else { format!("({n}, 'b')") };
         assert!(
-            without_repeats(&insert((0..60_000).map(masked))).expect("shorter").contains("***")
+            remove_similar_rows(&insert_sql((0..60_000).map(masked)))
+                .expect("shorter")
+                .contains("***")
         );
         // As do a few of each kind, wherever NULLs are.
         let word = |null: bool| if null { "NULL" } else { "'a''b'" };
         let mixed =
             |n: u32| format!("({n}, {}, {})", word(n.is_multiple_of(3)), word(n.is_multiple_of(7)));
-        let short = without_repeats(&insert((0..60_000).map(mixed))).expect("shorter");
+        let short = remove_similar_rows(&insert_sql((0..60_000).map(mixed))).expect("shorter");
         assert!(short.contains("(0, NULL, NULL)") && short.len() < 12_000);
     }
 
     #[test]
-    fn what_can_be_read_in_two_ways_is_read_whole() {
+    fn inserts_with_ambiguous_or_complex_rows_are_not_shortened() {
         for row in [
             "(1, $$x$$)",
             "(1, 'x' /* , */)",
@@ -233,16 +235,16 @@ mod tests {
             "(1, 1e5)",
             "(1, u&'x')",
         ] {
-            let text = insert((0..60_000).map(|_| row.to_owned()));
-            assert_eq!(without_repeats(&text), None, "{row}");
+            let text = insert_sql((0..60_000).map(|_| row.to_owned()));
+            assert_eq!(remove_similar_rows(&text), None, "{row}");
         }
-        assert_eq!(without_repeats("INSERT INTO r VALUES (1), (2)"), None);
+        assert_eq!(remove_similar_rows("INSERT INTO r VALUES (1), (2)"), None);
         let text = format!("SELECT '{}'", "x".repeat(300_000));
-        assert_eq!(without_repeats(&text), None);
+        assert_eq!(remove_similar_rows(&text), None);
     }
 
     #[test]
-    fn a_row_with_a_mask_is_retained_whatever_its_cast_and_its_neighbors() {
+    fn shortening_retains_rows_that_contain_a_mask() {
         for (usual, mask) in [
             ("'900-00-0000'::text", "'***-**-****'::text"),
             ("'5 * 3'", "'***'"),
@@ -251,7 +253,7 @@ mod tests {
             ("'10.0.0.1'", "'0.0.0.0'"),
         ] {
             let row = |n: u32| format!("({n}, {})", if n == 20_000 { mask } else { usual });
-            let short = without_repeats(&insert((0..30_000).map(row))).expect("shorter");
+            let short = remove_similar_rows(&insert_sql((0..30_000).map(row))).expect("shorter");
             assert!(short.contains(&row(20_000)) && !short.contains(&row(20_001)), "{mask}");
         }
     }

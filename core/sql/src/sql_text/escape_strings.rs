@@ -43,7 +43,7 @@ mod tests {
     use crate::syntax_tree::parse;
 
     #[test]
-    fn a_string_with_a_backslash_keeps_its_value() {
+    fn plain_strings_with_backslashes_become_equal_escape_strings() {
         for (text, expected) in [
             (r"SELECT '\''; DROP TABLE t; --'", r"SELECT E'\\''; DROP TABLE t; --'"),
             (r"SELECT 'a', 'é\d'||text'\'", r"SELECT 'a', E'é\\d'||text E'\\'"),
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn other_backslashes_stay() {
+    fn backslashes_outside_plain_strings_are_unchanged() {
         for text in [r"SELECT E'\'', $$\$$, U&'\0061'", r#"SELECT 'a' AS "\" -- '\'"#] {
             assert_eq!(with_escape_strings(text), None, "{text}");
         }

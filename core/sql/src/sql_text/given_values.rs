@@ -19,7 +19,7 @@ pub fn given_values(text: &str) -> Option<Vec<GivenValue<'_>>> {
     limits::check(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
     let piece = |token: &ScanToken| {
-        super::redact::span(token).and_then(|(start, end)| text.get(start..end))
+        super::redact::token_span(token).and_then(|(start, end)| text.get(start..end))
     };
     let value = |three: &[ScanToken]| {
         let [name, operator, value] = three else { return None };

@@ -1,20 +1,22 @@
 //! Reads the values that a query string gives to settings.
 
-use super::normalize::written;
-use super::template::words;
+use super::normalize::normalize_statements;
+use super::template::normalized_words;
 
 /// Returns each setting's name and the words of its value, in lower case and without quotes. Returns `None` unless
 /// the query string does nothing but assign constants.
 #[must_use]
 pub fn literal_settings(text: &str) -> Option<Vec<(String, Vec<String>)>> {
     let mut found = Vec::new();
-    for statement in written(text).ok()? {
+    for statement in normalize_statements(text).ok()? {
         let words = statement.words.to_ascii_lowercase();
         let words: Vec<&str> = words.split_terminator('\0').collect();
         let (name, value) = match words.as_slice() {
             ["begin" | "show", ..] => continue,
-            ["set", "session" | "local", rest @ ..] | ["set", rest @ ..] => assignment(rest)?,
-            ["select", "pg_catalog", ".", call @ ..] | ["select", call @ ..] => set_config(call)?,
+            ["set", "session" | "local", rest @ ..] | ["set", rest @ ..] => parse_assignment(rest)?,
+            ["select", "pg_catalog", ".", call @ ..] | ["select", call @ ..] => {
+                parse_set_config(call)?
+            }
             _ => return None,
         };
         let unquoted = |word: &str| word.trim_matches(['\'', '"']).to_owned();
@@ -30,7 +32,7 @@ pub fn literal_settings(text: &str) -> Option<Vec<(String, Vec<String>)>> {
 
 type Words<'w> = &'w [&'w str];
 
-fn assignment(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
+fn parse_assignment(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
     if let ["time", "zone", value @ ..] = words {
         return Some((&["timezone"], value));
     }
@@ -38,7 +40,7 @@ fn assignment(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
     Some((words.get(..at)?, words.get(at + 1..)?))
 }
 
-fn set_config(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
+fn parse_set_config(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
     let ["set_config", "(", name, ",", value, ",", "false" | "true", ")", rest @ ..] = words else {
         return None;
     };
@@ -57,7 +59,7 @@ fn set_config(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
 /// its bind values, if they are known.
 #[must_use]
 pub fn may_depend_on_date_order(text: &str, values: &[String]) -> bool {
-    let Some(words) = words(text) else { return true };
+    let Some(words) = normalized_words(text) else { return true };
     let is_ambiguous = |word: &String| {
         let numbers: Vec<usize> =
             word.split(|c: char| !c.is_ascii_digit()).map(str::len).filter(|it| *it > 0).collect();

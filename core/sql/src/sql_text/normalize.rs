@@ -18,12 +18,12 @@ pub struct NormalizedStatement {
 
 /// Returns the statements of `text` in order. Fails with the parser's message if `text` does not
 /// parse.
-pub fn written(text: &str) -> Result<Vec<NormalizedStatement>, String> {
+pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, String> {
     if text.trim().is_empty() {
         // The scanner's bindings do not expect a text without tokens.
         return Ok(Vec::new());
     }
-    let ranges = parse::with_stack(text, 0, || {
+    let ranges = parse::with_enough_stack(text, 0, || {
         let tree = parse::parse(text)?;
         let range = |start: i32, bytes: i32| {
             let start = usize::try_from(start).unwrap_or_default();
@@ -41,8 +41,8 @@ pub fn written(text: &str) -> Result<Vec<NormalizedStatement>, String> {
     let mut found = Vec::with_capacity(ranges.len());
     for range in ranges {
         let (mut words, mut first, mut last) = (String::new(), None, range.start);
-        while let Some(token) = tokens.next_if(|token| place(token.start) < range.end) {
-            let (start, end) = (place(token.start), place(token.end));
+        while let Some(token) = tokens.next_if(|token| to_offset(token.start) < range.end) {
+            let (start, end) = (to_offset(token.start), to_offset(token.end));
             let is_comment = matches!(token.token(), Token::SqlComment | Token::CComment);
             if start < range.start || is_comment {
                 continue;
@@ -61,14 +61,14 @@ pub fn written(text: &str) -> Result<Vec<NormalizedStatement>, String> {
 /// Returns false if every statement of `text` answers with nothing but a command tag or an error.
 #[must_use]
 pub fn may_return_rows(text: &str) -> bool {
-    fn returns(statement: Option<&pg_query::Node>) -> bool {
+    fn statement_returns_rows(statement: Option<&pg_query::Node>) -> bool {
         use pg_query::NodeEnum as N;
         match statement.and_then(|it| it.node.as_ref()) {
             Some(N::InsertStmt(it)) => it.returning_clause.is_some(),
             Some(N::UpdateStmt(it)) => it.returning_clause.is_some(),
             Some(N::DeleteStmt(it)) => it.returning_clause.is_some(),
             Some(N::MergeStmt(it)) => it.returning_clause.is_some(),
-            Some(N::PrepareStmt(it)) => returns(it.query.as_deref()),
+            Some(N::PrepareStmt(it)) => statement_returns_rows(it.query.as_deref()),
             Some(N::CopyStmt(it)) => !it.is_from,
             Some(
                 N::TransactionStmt(_)
@@ -109,11 +109,15 @@ pub fn may_return_rows(text: &str) -> bool {
             _ => true,
         }
     }
-    let any = || Ok(Some(parse::parse(text)?.stmts.iter().any(|it| returns(it.stmt.as_deref()))));
-    parse::with_stack(text, 0, any).unwrap_or(true)
+    let any = || {
+        Ok(Some(
+            parse::parse(text)?.stmts.iter().any(|it| statement_returns_rows(it.stmt.as_deref())),
+        ))
+    };
+    parse::with_enough_stack(text, 0, any).unwrap_or(true)
 }
 
-fn place(at: i32) -> usize {
+fn to_offset(at: i32) -> usize {
     usize::try_from(at).unwrap_or_default()
 }
 
@@ -121,12 +125,12 @@ fn place(at: i32) -> usize {
 mod tests {
     use super::*;
 
-    fn texts(text: &str) -> Vec<&str> {
-        written(text).expect("read").into_iter().map(|w| &text[w.range]).collect()
+    fn statement_texts(text: &str) -> Vec<&str> {
+        normalize_statements(text).expect("read").into_iter().map(|w| &text[w.range]).collect()
     }
 
     #[test]
-    fn a_file_is_read_statement_by_statement() {
+    fn a_script_is_split_into_statements() {
         let file = "-- what for\nALTER TABLE a ADD b int; /* and */ DROP TABLE c ;\n\nCREATE FUNCTION f() RETURNS int \
                     BEGIN ATOMIC SELECT 1; SELECT 2; END;\n-- the end";
         let expected = [
@@ -134,16 +138,16 @@ mod tests {
             "DROP TABLE c",
             "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; SELECT 2; END",
         ];
-        assert_eq!(texts(file), expected);
-        assert_eq!(texts(" \n"), [""; 0]);
-        assert_eq!(texts("-- nothing\n;;"), [""; 0]);
-        assert!(written("ALTER TABLE").is_err());
-        assert!(written("\\set x 1\nSELECT 1").is_err());
+        assert_eq!(statement_texts(file), expected);
+        assert_eq!(statement_texts(" \n"), [""; 0]);
+        assert_eq!(statement_texts("-- nothing\n;;"), [""; 0]);
+        assert!(normalize_statements("ALTER TABLE").is_err());
+        assert!(normalize_statements("\\set x 1\nSELECT 1").is_err());
     }
 
     #[test]
-    fn a_statement_is_known_by_its_words() {
-        let words = |text: &str| written(text).expect("read")[0].words.clone();
+    fn normalization_ignores_only_whitespace_and_comments() {
+        let words = |text: &str| normalize_statements(text).expect("read")[0].words.clone();
         let one = words("DELETE FROM a WHERE b = 'x y'");
         for same in
             ["DELETE FROM a\n  WHERE b='x y';", "-- why\nDELETE /* all */ FROM a WHERE b = 'x y'"]
@@ -157,8 +161,10 @@ mod tests {
         ] {
             assert_ne!(words(other), one, "{other}");
         }
-        let last =
-            written("SELECT 1; DELETE FROM a WHERE b = 'x y'").expect("read")[1].words.clone();
+        let last = normalize_statements("SELECT 1; DELETE FROM a WHERE b = 'x y'").expect("read")
+            [1]
+        .words
+        .clone();
         assert_eq!(last, one, "wherever it stands");
     }
 }

@@ -18,11 +18,11 @@ const READ_LANGUAGES: [&str; 2] = ["plpgsql", "sql"];
 
 /// Returns `text` without its literals, or `None` if it cannot be tokenised.
 #[must_use]
-pub fn without_values(text: &str) -> Option<String> {
-    without(text, 0)
+pub fn redact_literals(text: &str) -> Option<String> {
+    redact_at_depth(text, 0)
 }
 
-fn without(text: &str, depth: usize) -> Option<String> {
+fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
     if text.bytes().all(is_space) {
         // The scanner's bindings do not expect a text without tokens.
         return Some(text.to_owned());
@@ -30,12 +30,12 @@ fn without(text: &str, depth: usize) -> Option<String> {
     // The C scanner is quadratic in what the limits bound.
     limits::check(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
-    let reads_code = depth < CODE_DEPTH_MAX && languages_are_read(text, &tokens);
+    let reads_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
     let mut seen = TokenContext::default();
     let mut out = String::with_capacity(text.len());
     let mut done = 0;
     for token in &tokens {
-        let (start, end) = span(token)?;
+        let (start, end) = token_span(token)?;
         // Between tokens there is nothing but space.
         out.extend(text.get(done..start)?.bytes().filter(|b| is_space(*b)).map(char::from));
         done = end;
@@ -44,14 +44,16 @@ fn without(text: &str, depth: usize) -> Option<String> {
         match kind {
             Token::SqlComment => out.push_str("-- …"),
             Token::CComment => out.push_str("/* … */"),
-            Token::Iconst if seen.counts() => out.push_str(piece),
-            Token::Sconst if reads_code && seen.holds_code() && piece.starts_with('$') => {
-                out.push_str(&code(piece, depth + 1).unwrap_or_else(|| VALUE.to_owned()));
+            Token::Iconst if seen.is_count_or_position() => out.push_str(piece),
+            Token::Sconst if reads_code && seen.expects_code_string() && piece.starts_with('$') => {
+                out.push_str(
+                    &redact_quoted_code(piece, depth + 1).unwrap_or_else(|| VALUE.to_owned()),
+                );
             }
-            _ if is_value(kind) => value(&mut out),
+            _ if is_literal(kind) => push_placeholder(&mut out),
             _ => out.push_str(piece),
         }
-        seen.note(kind);
+        seen.advance(kind);
     }
     out.extend(text.get(done..)?.bytes().filter(|b| is_space(*b)).map(char::from));
     Some(out)
@@ -62,11 +64,11 @@ fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-pub(super) fn span(token: &ScanToken) -> Option<(usize, usize)> {
+pub(super) fn token_span(token: &ScanToken) -> Option<(usize, usize)> {
     Some((usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?))
 }
 
-fn is_value(kind: Token) -> bool {
+fn is_literal(kind: Token) -> bool {
     use Token as T;
     matches!(kind, T::Sconst | T::Usconst | T::Bconst | T::Xconst | T::Fconst | T::Iconst)
 }
@@ -76,7 +78,7 @@ fn is_comment(kind: Token) -> bool {
 }
 
 /// Appends the placeholder. A space separates it from a preceding word, as in `date'…'`.
-fn value(out: &mut String) {
+fn push_placeholder(out: &mut String) {
     if out.ends_with(|c: char| c.is_alphanumeric() || c == '_') {
         out.push(' ');
     }
@@ -84,21 +86,21 @@ fn value(out: &mut String) {
 }
 
 /// Redacts the code inside `$tag$ … $tag$`.
-fn code(quoted: &str, depth: usize) -> Option<String> {
+fn redact_quoted_code(quoted: &str, depth: usize) -> Option<String> {
     let tag_end = quoted.get(1..)?.find('$')? + 2;
     let (tag, rest) = quoted.split_at_checked(tag_end)?;
     let inside = rest.strip_suffix(tag)?;
-    Some(format!("{tag}{}{tag}", without(inside, depth)?))
+    Some(format!("{tag}{}{tag}", redact_at_depth(inside, depth)?))
 }
 
 /// Returns true unless the SQL names a language whose literals have a different syntax.
-fn languages_are_read(text: &str, tokens: &[ScanToken]) -> bool {
+fn are_languages_supported(text: &str, tokens: &[ScanToken]) -> bool {
     let mut words = tokens.iter().filter(|token| !is_comment(token.token()));
     while let Some(word) = words.next() {
         if word.token() != Token::Language {
             continue;
         }
-        let name = words.next().and_then(span).and_then(|(start, end)| text.get(start..end));
+        let name = words.next().and_then(token_span).and_then(|(start, end)| text.get(start..end));
         let name = name.unwrap_or_default().trim_matches(['\'', '"']);
         if !READ_LANGUAGES.iter().any(|language| name.eq_ignore_ascii_case(language)) {
             return false;
@@ -114,11 +116,11 @@ struct TokenContext {
     first: Option<Token>,
     last: Option<Token>,
     /// True if only column positions have followed BY.
-    in_places: bool,
+    in_position_list: bool,
 }
 
 impl TokenContext {
-    fn note(&mut self, kind: Token) {
+    fn advance(&mut self, kind: Token) {
         if is_comment(kind) {
             return;
         }
@@ -127,19 +129,20 @@ impl TokenContext {
             return;
         }
         let goes_on = matches!(kind, Token::Iconst | Token::Ascii44 | Token::Asc | Token::Desc);
-        self.in_places = kind == Token::By || (self.in_places && goes_on);
+        self.in_position_list = kind == Token::By || (self.in_position_list && goes_on);
         self.first.get_or_insert(kind);
         self.last = Some(kind);
     }
 
     /// Returns true if an integer here is a row count or an output column position.
-    fn counts(&self) -> bool {
+    fn is_count_or_position(&self) -> bool {
         use Token as T;
-        self.in_places || matches!(self.last, Some(T::Limit | T::Offset | T::FirstP | T::Next))
+        self.in_position_list
+            || matches!(self.last, Some(T::Limit | T::Offset | T::FirstP | T::Next))
     }
 
     /// Returns true if a string here is code: the body of a DO, or the string after AS in a CREATE.
-    fn holds_code(&self) -> bool {
+    fn expects_code_string(&self) -> bool {
         match self.first {
             Some(Token::Do) => true,
             Some(Token::Create) => self.last == Some(Token::As),

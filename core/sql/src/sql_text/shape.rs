@@ -44,7 +44,7 @@ pub struct StatementShape {
 impl StatementShape {
     /// Takes the shape of `text`. Returns false if it has no literal, is too long, or has a comment, a backslash, a dollar
     /// quote or a prefixed string.
-    pub fn take(&mut self, text: &[u8]) -> bool {
+    pub fn scan(&mut self, text: &[u8]) -> bool {
         self.bytes.clear();
         self.literals.clear();
         if text.len() > SHAPED_TEXT_BYTES_MAX {
@@ -52,7 +52,7 @@ impl StatementShape {
         }
         let (mut at, mut copied) = (0, 0);
         while let Some(rest @ [_, ..]) = text.get(at..) {
-            let Some((length, class)) = token(rest) else { return false };
+            let Some((length, class)) = scan_token(rest) else { return false };
             if let Some(class) = class {
                 self.bytes.extend_from_slice(text.get(copied..at).unwrap_or_default());
                 self.bytes.push(class as u8);
@@ -84,14 +84,15 @@ impl StatementShape {
 
 /// Returns the length of the first token, and its class if it is a literal. Returns `None` if the token is not plain.
 #[inline]
-fn token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
-    let word = |from: usize| text.iter().skip(from).take_while(|byte| is_word(**byte)).count();
+fn scan_token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
+    let word = |from: usize| text.iter().skip(from).take_while(|byte| is_word_byte(**byte)).count();
     match text {
-        [first, ..] if is_word(*first) => {
+        [first, ..] if is_word_byte(*first) => {
             let length = word(0);
             // `E'…'`, `B'…'` and the like have other rules.
             let is_prefix = text.get(length) == Some(&b'\'');
-            let class = text.get(..length).filter(|_| first.is_ascii_digit()).and_then(number);
+            let class =
+                text.get(..length).filter(|_| first.is_ascii_digit()).and_then(classify_number);
             (!is_prefix).then_some((length, class))
         }
         [b'\'', ..] => Some((quoted_length(text)?, Some(LiteralClass::String))),
@@ -108,11 +109,11 @@ fn token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
 }
 
 /// Letters, digits and the dot form one word, so `t1`, `1e5`, `0x1f` and `1_000` are not literals.
-fn is_word(byte: u8) -> bool {
+fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.')
 }
 
-fn number(word: &[u8]) -> Option<LiteralClass> {
+fn classify_number(word: &[u8]) -> Option<LiteralClass> {
     let is_digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
     if is_digits(word) {
         let fits = word.len() < 10 || std::str::from_utf8(word).ok()?.parse::<i32>().is_ok();
@@ -160,7 +161,8 @@ impl ShapeTemplate {
         probe: impl FnOnce(&str) -> Option<Option<String>>,
     ) -> Option<Self> {
         let mut shape = StatementShape::default();
-        let operands = shape.take(text.as_bytes()).then(|| operands::find(text, assignments))?;
+        let operands =
+            shape.scan(text.as_bytes()).then(|| operands::find_offsets(text, assignments))?;
         let (mut fixed, mut markers) = (Vec::new(), Vec::new());
         let (mut marked, mut copied) = (String::new(), 0);
         for (n, (class, range)) in shape.literals.iter().enumerate() {

@@ -22,7 +22,7 @@ struct SqlToken {
 }
 
 impl SqlToken {
-    fn parameter(&self) -> Option<usize> {
+    fn parameter_number(&self) -> Option<usize> {
         (self.kind == Token::Param).then(|| self.word.strip_prefix('$')?.parse().ok())?
     }
 
@@ -37,7 +37,7 @@ impl SqlToken {
     }
 }
 
-fn tokens(text: &str) -> Option<Vec<SqlToken>> {
+fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
     // The scanner's bindings do not expect a text without tokens.
     let scanned = pg_query::scan_tokens(Some(text).filter(|it| !it.trim().is_empty())?).ok()?;
     let mut found = Vec::new();
@@ -58,8 +58,8 @@ fn tokens(text: &str) -> Option<Vec<SqlToken>> {
 }
 
 /// Returns the tokens of `text`, with keywords and unquoted names in lower case.
-pub(crate) fn words(text: &str) -> Option<Vec<String>> {
-    Some(tokens(text)?.into_iter().map(|token| token.word).collect())
+pub(crate) fn normalized_words(text: &str) -> Option<Vec<String>> {
+    Some(tokenize(text)?.into_iter().map(|token| token.word).collect())
 }
 
 /// Returns true if a statement uses a column, a function or a type for dates or times. Its triggers are
@@ -85,13 +85,13 @@ pub fn may_use_time(text: &str, facts: &StatementFacts, catalog: &Catalog) -> bo
         token.kind != Token::Sconst && token.kind != Token::Update && is_of_time(&token.word)
     };
     facts.reads.iter().chain(facts.writes.iter().filter(|_| stores)).any(has_time_column)
-        || tokens(text).is_none_or(|tokens| tokens.iter().any(is_named))
+        || tokenize(text).is_none_or(|tokens| tokens.iter().any(is_named))
         || facts.functions.iter().any(|name| !name.starts_with("pg_catalog.") || is_of_time(name))
 }
 
 /// Returns the words of the value at the start of `rest`, with its sign and the cast that a driver may
 /// add. `after` is the rest of the template, which may have a cast of its own.
-fn value<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<&'t [SqlToken]> {
+fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<&'t [SqlToken]> {
     let length = match rest {
         [sign, number, ..] if sign.word == "-" && number.is_number() => 2,
         [first, ..] if first.is_value() => 1,
@@ -113,13 +113,14 @@ fn value<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<&'t [SqlToken]>
 #[must_use]
 pub fn matches_template(template: &str, statement: &str) -> bool {
     let compare = || {
-        let (template, statement) = (tokens(template)?, tokens(statement)?);
+        let (template, statement) = (tokenize(template)?, tokenize(statement)?);
         let (mut expected, mut rest) = (template.as_slice(), statement.as_slice());
         let mut values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
         while let Some((token, after)) = expected.split_first() {
-            let taken = match token.parameter() {
+            let taken = match token.parameter_number() {
                 Some(number) => {
-                    let words: Vec<&str> = value(rest, after)?.iter().map(|it| &*it.word).collect();
+                    let words: Vec<&str> =
+                        leading_value_tokens(rest, after)?.iter().map(|it| &*it.word).collect();
                     // Each use of a parameter must have the same value.
                     (*values.entry(number).or_insert(words.clone()) == words)
                         .then_some(words.len())?
@@ -163,7 +164,7 @@ fn in_positional_lists(tokens: &[SqlToken]) -> Vec<bool> {
 /// Checks that `template` has exactly the parameters `$1` to `$count`, and that no value for one can
 /// change its structure.
 pub fn check_template(template: &str, count: usize) -> Result<(), String> {
-    let tokens = tokens(template).ok_or("the template has no valid SQL")?;
+    let tokens = tokenize(template).ok_or("the template has no valid SQL")?;
     let is_positional = in_positional_lists(&tokens);
     if tokens.iter().zip(is_positional).any(|(token, is_in)| is_in && token.kind == Token::Param) {
         return Err(
@@ -171,7 +172,7 @@ pub fn check_template(template: &str, count: usize) -> Result<(), String> {
         );
     }
     let used: std::collections::BTreeSet<usize> =
-        tokens.iter().filter_map(SqlToken::parameter).collect();
+        tokens.iter().filter_map(SqlToken::parameter_number).collect();
     if !used.iter().copied().eq(1..=count) {
         let used = used.iter().map(|number| format!("${number}")).collect::<Vec<_>>().join(", ");
         return Err(format!("the template names {count} parameters, but its SQL uses [{used}]"));
@@ -179,7 +180,7 @@ pub fn check_template(template: &str, count: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn replace(text: &str, edits: impl Iterator<Item = (Range<usize>, String)>) -> Option<String> {
+fn apply_edits(text: &str, edits: impl Iterator<Item = (Range<usize>, String)>) -> Option<String> {
     let (mut out, mut done) = (String::new(), 0);
     for (range, new) in edits {
         out.push_str(text.get(done..range.start)?);
@@ -197,12 +198,12 @@ pub fn fill_template(template: &str, values: &[Option<String>]) -> Option<String
         None => " NULL ".to_owned(),
     };
     let edit = |token: &SqlToken| {
-        Some((token.range.clone(), literal(values.get(token.parameter()?.checked_sub(1)?)?)))
+        Some((token.range.clone(), literal(values.get(token.parameter_number()?.checked_sub(1)?)?)))
     };
-    let tokens = tokens(template)?;
+    let tokens = tokenize(template)?;
     let edits: Option<Vec<_>> =
         tokens.iter().filter(|it| it.kind == Token::Param).map(edit).collect();
-    replace(template, edits?.into_iter())
+    apply_edits(template, edits?.into_iter())
 }
 
 /// Returns a key that is equal for statements which differ only in their values. Returns `None` unless
@@ -210,7 +211,7 @@ pub fn fill_template(template: &str, values: &[Option<String>]) -> Option<String
 #[must_use]
 pub fn template_key(statement: &str) -> Option<String> {
     let word = |token: SqlToken| if token.is_value() { "?".to_owned() } else { token.word };
-    let words: Vec<String> = tokens(statement)?.into_iter().map(word).collect();
+    let words: Vec<String> = tokenize(statement)?.into_iter().map(word).collect();
     let is_plain = ["select", "insert", "update", "delete", "merge", "with"]
         .contains(&words.first()?.as_str());
     (is_plain && words.iter().all(|word| word != ";")).then(|| words.join("\0"))
@@ -220,7 +221,8 @@ pub fn template_key(statement: &str) -> Option<String> {
 /// parameter. A value that is the same in all of them stays a literal.
 #[must_use]
 pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
-    let all: Vec<Vec<SqlToken>> = statements.iter().map(|it| tokens(it)).collect::<Option<_>>()?;
+    let all: Vec<Vec<SqlToken>> =
+        statements.iter().map(|it| tokenize(it)).collect::<Option<_>>()?;
     let (first, mut names, mut column) = (all.first()?, Vec::new(), "value");
     let mut edits = Vec::new();
     for (place, token) in first.iter().enumerate() {
@@ -244,7 +246,7 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
             edits.push((token.range.clone(), format!("${}", names.len())));
         }
     }
-    let sql = replace(statements.first()?, edits.into_iter())?;
+    let sql = apply_edits(statements.first()?, edits.into_iter())?;
     check_template(&sql, names.len()).ok().map(|()| (sql, names))
 }
 
@@ -255,14 +257,14 @@ mod tests {
     const TEMPLATE: &str =
         "UPDATE orders SET status = 'open' WHERE id = $1 OR parent = $1 OR at < $2::date";
 
-    fn with(id: &str, parent: &str, at: &str) -> String {
+    fn statement_with(id: &str, parent: &str, at: &str) -> String {
         format!(
             "update ORDERS set status='open' /* c */ where id={id} or parent = {parent} or at < {at};"
         )
     }
 
     #[test]
-    fn only_values_may_differ() {
+    fn a_statement_matches_its_template_only_if_just_values_differ() {
         let same = [
             ("7", "'x'::date"),
             (" -7", "$2::date"),
@@ -270,7 +272,7 @@ mod tests {
             ("'a''b'::uuid", "'x'::date::date"),
         ];
         for (id, at) in same {
-            assert!(matches_template(TEMPLATE, &with(id, id, at)), "{id} {at}");
+            assert!(matches_template(TEMPLATE, &statement_with(id, id, at)), "{id} {at}");
         }
         for id in [
             "id",
@@ -283,19 +285,19 @@ mod tests {
             "DEFAULT",
             "7; SELECT 1",
         ] {
-            assert!(!matches_template(TEMPLATE, &with(id, id, "'x'::date")), "{id}");
+            assert!(!matches_template(TEMPLATE, &statement_with(id, id, "'x'::date")), "{id}");
         }
-        assert!(!matches_template(TEMPLATE, &with("7", "8", "'x'::date")));
-        assert!(!matches_template(TEMPLATE, &with("7", "7", "'x'")));
-        assert!(!matches_template(TEMPLATE, &with("7", "7", "'x'::date OR true")));
+        assert!(!matches_template(TEMPLATE, &statement_with("7", "8", "'x'::date")));
+        assert!(!matches_template(TEMPLATE, &statement_with("7", "7", "'x'")));
+        assert!(!matches_template(TEMPLATE, &statement_with("7", "7", "'x'::date OR true")));
         assert!(!matches_template(
             TEMPLATE,
-            &with("7", "7", "'x'::date").replace("'open'", "'OPEN'")
+            &statement_with("7", "7", "'x'::date").replace("'open'", "'OPEN'")
         ));
     }
 
     #[test]
-    fn a_parameter_cannot_select_a_column() {
+    fn parameters_that_could_be_column_positions_are_rejected() {
         for sql in [
             "SELECT a, b FROM t ORDER BY $1",
             "SELECT a, b FROM t ORDER BY a IS DISTINCT FROM b, ($1) LIMIT 1",
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn filled_values_stay_literals() {
+    fn filling_a_template_prevents_sql_injection() {
         for text in ["'; DROP TABLE t; --", "\\' OR true --", "a'\n'b"] {
             let sql = fill_template(TEMPLATE, &[Some(text.to_owned()), None]);
             assert!(sql.is_some_and(|sql| matches_template(TEMPLATE, &sql)), "{text}");
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suggestion_keeps_the_values_that_never_vary() {
+    fn suggested_templates_parameterize_only_varying_values() {
         let runs = [
             "DELETE FROM t WHERE kind = 'a' AND day = 1",
             "DELETE FROM t WHERE kind = 'a' AND day = 2",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::normalize::written;
+use super::normalize::normalize_statements;
 
 /// A query string from the audit log.
 #[derive(Debug, Clone, Copy)]
@@ -26,13 +26,13 @@ struct OpenTransaction {
 
 /// Returns a remark for each query whose explicit transaction did not commit, by its position. `queries` are in order.
 #[must_use]
-pub fn uncommitted<'r>(
+pub fn uncommitted_queries<'r>(
     queries: impl Iterator<Item = RecordedQuery<'r>>,
 ) -> BTreeMap<usize, &'static str> {
     let (mut open, mut undone) = (BTreeMap::<&str, OpenTransaction>::new(), Vec::new());
     let mut unsure = Vec::new();
     for (position, query) in queries.enumerate() {
-        let statements: Vec<String> = written(query.text).map_or_else(
+        let statements: Vec<String> = normalize_statements(query.text).map_or_else(
             |_| vec![String::new()],
             |all| all.into_iter().map(|it| it.words.to_ascii_lowercase()).collect(),
         );
@@ -109,14 +109,18 @@ mod tests {
                 command_tag: "",
                 sqlstate: "",
             });
-            assert_eq!(uncommitted(queries.into_iter()), [(1, "rolled back")].into(), "{removal}");
+            assert_eq!(
+                uncommitted_queries(queries.into_iter()),
+                [(1, "rolled back")].into(),
+                "{removal}"
+            );
         }
     }
 
     #[test]
-    fn an_error_after_a_commit_does_not_undo_it() {
+    fn a_failed_query_with_a_commit_in_the_middle_is_flagged_as_uncertain() {
         let failed = |text| {
-            uncommitted(
+            uncommitted_queries(
                 [RecordedQuery { session: "a", text, command_tag: "", sqlstate: "22012" }]
                     .into_iter(),
             )
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn each_session_has_its_own_transaction() {
+    fn uncommitted_queries_are_tracked_per_session() {
         let queries = [
             ("a", "BEGIN; TRUNCATE t"),
             ("b", "BEGIN"),
@@ -146,7 +150,7 @@ mod tests {
             sqlstate: "",
         });
         assert_eq!(
-            uncommitted(queries.into_iter()),
+            uncommitted_queries(queries.into_iter()),
             [(0, "no commit seen"), (3, "rolled back")].into()
         );
     }

@@ -3,28 +3,33 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
 
-use crate::analyzer::writes::updates;
+use crate::analyzer::writes::is_do_update;
 use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
 };
-use crate::masking::equality_filters::put_back;
+use crate::masking::equality_filters::restore_filters;
 use crate::masking::mask_write_back::omission;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::persisted_reads;
 use crate::statements::write_extent::WriteAction;
-use crate::syntax_tree::nodes::{alias_of, assigned, is_one};
+use crate::syntax_tree::nodes::{alias_and_columns, assigned_columns, is_single_value};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
 impl DmlAnalyzer<'_, '_> {
-    fn write_target(&mut self, found: Option<&Relation>, entry: &RangeEntry, columns: &[String]) {
+    fn record_target_write(
+        &mut self,
+        found: Option<&Relation>,
+        entry: &RangeEntry,
+        columns: &[String],
+    ) {
         let Some(found) = found else { return };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
-        self.walk.write(found, columns, only);
+        self.walk.record_write(found, columns, only);
     }
 
-    fn returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
+    fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
         self.walk.collector.facts.rows.returns = true;
         let mut names = vec!["old".to_owned(), "new".to_owned()];
@@ -35,9 +40,9 @@ impl DmlAnalyzer<'_, '_> {
         }
         for alias in names {
             // A rule's OLD and NEW come first.
-            if self.walk.resolver.entry(None, &alias).is_none() {
+            if self.walk.resolver.nearest_entry(None, &alias).is_none() {
                 let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
-                self.walk.resolver.push(entry);
+                self.walk.resolver.push_entry(entry);
             }
         }
         if self.walk.rewriter.masks.is_some() {
@@ -48,71 +53,84 @@ impl DmlAnalyzer<'_, '_> {
         self.walk.clause.returning = before;
     }
 
-    pub(crate) fn insert(&mut self, insert: &mut pb::InsertStmt) {
+    pub(crate) fn analyze_insert(&mut self, insert: &mut pb::InsertStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-        collector.kind(StatementKind::Insert, clause);
-        collector.shown_by_rows(insert, resolver, script, clause);
-        let kept = persisted_reads::inserts(insert.select_stmt.as_deref_mut());
-        collector.keeps_rows(kept, clause);
-        self.walk.level(|walk| {
-            walk.with(insert.with_clause.as_mut());
+        collector.add_kind(StatementKind::Insert, clause);
+        collector.record_insert_extent(insert, resolver, script, clause);
+        let kept = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
+        collector.record_persisted_rows(kept, clause);
+        self.walk.with_query_level(|walk| {
+            walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
             if insert.on_conflict_clause.is_some() && insert.returning_clause.is_some() {
-                walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
+                walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
             }
-            let (found, entry) =
-                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
-            let mut columns = assigned(&insert.cols);
+            let (found, entry) = walk.collector.resolve_write_target(
+                relation,
+                &mut walk.resolver,
+                &walk.script,
+                &walk.clause,
+            );
+            let mut columns = assigned_columns(&insert.cols);
             if columns.is_empty() {
                 // Columns without a value at the end of the list get their defaults.
-                walk.code.see_defaults();
+                walk.code.record_defaults_use();
                 columns = all_columns(found.as_ref());
                 // Columns without a value take their default.
-                columns.truncate(values_of(insert.select_stmt.as_deref()));
+                columns.truncate(max_values_per_row(insert.select_stmt.as_deref()));
             }
             for column in &mut insert.cols {
-                subscripts(walk, column);
+                analyze_subscripts(walk, column);
             }
-            walk.resolver.push(entry.clone());
+            walk.resolver.push_entry(entry.clone());
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
-                walk.collector.offered.note(conflict, found.as_ref());
-                let updates = updates(conflict);
-                walk.dml().infer(conflict.infer.as_deref_mut(), &entry, updates);
+                walk.collector.proposed.record_conflict_clause(conflict, found.as_ref());
+                let updates = is_do_update(conflict);
+                walk.dml().analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates);
                 let excluded = RangeEntry::derived("excluded");
-                walk.resolver.push(RangeEntry { unqualified: false, ..excluded });
-                columns.extend(assigned(&conflict.target_list));
-                let kept = persisted_reads::assigns(&mut conflict.target_list, true);
-                walk.collector.keeps_rows(kept, &walk.clause);
+                walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
+                columns.extend(assigned_columns(&conflict.target_list));
+                let kept = persisted_reads::set_list_copies_data(&mut conflict.target_list, true);
+                walk.collector.record_persisted_rows(kept, &walk.clause);
                 let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
-                omission::repeat_excluded(
+                omission::inline_excluded_values(
                     walk,
                     &mut conflict.target_list,
                     found.as_ref(),
                     proposed,
                 );
                 let target = (found.as_ref(), &entry);
-                walk.dml().assignments(&mut conflict.target_list, target, &mut insert.with_clause);
+                walk.dml().analyze_set_list(
+                    &mut conflict.target_list,
+                    target,
+                    &mut insert.with_clause,
+                );
                 conflict.where_clause.children(walk);
                 // RETURNING cannot see `excluded`, and the target may have that name.
                 if let Some(level) = walk.resolver.levels.last_mut() {
                     level.entries.pop();
                 }
             }
-            walk.dml().write_target(found.as_ref(), &entry, &columns);
-            walk.dml().refuse_new_masks(insert, found.as_ref());
-            walk.dml().returning(insert.returning_clause.as_mut(), &entry);
+            walk.dml().record_target_write(found.as_ref(), &entry, &columns);
+            walk.dml().guard_inserted_masks(insert, found.as_ref());
+            walk.dml().analyze_returning(insert.returning_clause.as_mut(), &entry);
         });
     }
 
     /// Analyses the conflict target of ON CONFLICT. `updates` is true for DO UPDATE, whose change
     /// identifies the conflicting row.
-    fn infer(&mut self, infer: Option<&mut pb::InferClause>, entry: &RangeEntry, updates: bool) {
+    fn analyze_conflict_target(
+        &mut self,
+        infer: Option<&mut pb::InferClause>,
+        entry: &RangeEntry,
+        updates: bool,
+    ) {
         let Some(infer) = infer else { return };
         if !infer.conname.is_empty() && updates {
             // Which columns the constraint covers is not known here.
-            self.walk.read_entry(entry, None);
+            self.walk.record_entry_read(entry, None);
         }
         for element in &infer.index_elems {
             if let Some(NodeEnum::IndexElem(element)) = &element.node
@@ -121,94 +139,117 @@ impl DmlAnalyzer<'_, '_> {
             {
                 // Learning which row has a value is a read of the column. Learning only that some
                 // row has it is counted.
-                self.walk.read_entry(entry, Some(&element.name));
+                self.walk.record_entry_read(entry, Some(&element.name));
             }
         }
         infer.children(self.walk);
     }
 
-    pub(crate) fn update(&mut self, update: &mut pb::UpdateStmt) {
-        self.walk.collector.kind(StatementKind::Update, &self.walk.clause);
-        self.walk.level(|walk| {
-            walk.with(update.with_clause.as_mut());
+    pub(crate) fn analyze_update(&mut self, update: &mut pb::UpdateStmt) {
+        self.walk.collector.add_kind(StatementKind::Update, &self.walk.clause);
+        self.walk.with_query_level(|walk| {
+            walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
-            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) =
-                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) = walk.collector.resolve_write_target(
+                relation,
+                &mut walk.resolver,
+                &walk.script,
+                &walk.clause,
+            );
             let condition = update.where_clause.as_deref();
-            let set = assigned(&update.target_list);
+            let set = assigned_columns(&update.target_list);
             let does = WriteAction::Sets(&set);
-            walk.dml().shown_by_condition(condition, relation, (found.as_ref(), &entry), does);
-            walk.dml().write_target(found.as_ref(), &entry, &set);
+            walk.dml().record_where_extent(condition, relation, (found.as_ref(), &entry), does);
+            walk.dml().record_target_write(found.as_ref(), &entry, &set);
             let alone = update.from_clause.is_empty();
-            let kept = persisted_reads::assigns(&mut update.target_list, alone);
-            walk.collector.keeps_rows(kept, &walk.clause);
-            walk.resolver.push(entry.clone());
-            walk.dml().ranges_of_write(&mut update.from_clause, update.where_clause.as_deref_mut());
-            walk.dml().assignments(
+            let kept = persisted_reads::set_list_copies_data(&mut update.target_list, alone);
+            walk.collector.record_persisted_rows(kept, &walk.clause);
+            walk.resolver.push_entry(entry.clone());
+            walk.dml()
+                .analyze_write_sources(&mut update.from_clause, update.where_clause.as_deref_mut());
+            walk.dml().analyze_set_list(
                 &mut update.target_list,
                 (found.as_ref(), &entry),
                 &mut update.with_clause,
             );
-            walk.dml().changed_where(&mut update.where_clause, &mut update.from_clause, &entry);
-            walk.dml().returning(update.returning_clause.as_mut(), &entry);
+            walk.dml().analyze_write_where(
+                &mut update.where_clause,
+                &mut update.from_clause,
+                &entry,
+            );
+            walk.dml().analyze_returning(update.returning_clause.as_mut(), &entry);
         });
     }
 
-    pub(crate) fn delete(&mut self, delete: &mut pb::DeleteStmt) {
-        self.walk.collector.kind(StatementKind::Delete, &self.walk.clause);
-        self.walk.level(|walk| {
-            walk.with(delete.with_clause.as_mut());
+    pub(crate) fn analyze_delete(&mut self, delete: &mut pb::DeleteStmt) {
+        self.walk.collector.add_kind(StatementKind::Delete, &self.walk.clause);
+        self.walk.with_query_level(|walk| {
+            walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
-            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) =
-                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
+            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) = walk.collector.resolve_write_target(
+                relation,
+                &mut walk.resolver,
+                &walk.script,
+                &walk.clause,
+            );
             let condition = delete.where_clause.as_deref();
             let target = (found.as_ref(), &entry);
-            walk.dml().shown_by_condition(condition, relation, target, WriteAction::Deletes);
-            let before = std::mem::replace(&mut walk.clause.removing, true);
-            walk.dml().write_target(found.as_ref(), &entry, &all_columns(found.as_ref()));
-            walk.clause.removing = before;
-            walk.resolver.push(entry.clone());
-            walk.dml()
-                .ranges_of_write(&mut delete.using_clause, delete.where_clause.as_deref_mut());
-            walk.dml().changed_where(&mut delete.where_clause, &mut delete.using_clause, &entry);
-            walk.dml().returning(delete.returning_clause.as_mut(), &entry);
+            walk.dml().record_where_extent(condition, relation, target, WriteAction::Deletes);
+            let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
+            walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
+            walk.clause.deletes_rows = before;
+            walk.resolver.push_entry(entry.clone());
+            walk.dml().analyze_write_sources(
+                &mut delete.using_clause,
+                delete.where_clause.as_deref_mut(),
+            );
+            walk.dml().analyze_write_where(
+                &mut delete.where_clause,
+                &mut delete.using_clause,
+                &entry,
+            );
+            walk.dml().analyze_returning(delete.returning_clause.as_mut(), &entry);
         });
     }
 
     /// Analyses the WHERE clause of an UPDATE or DELETE.
-    fn changed_where(
+    fn analyze_write_where(
         &mut self,
         condition: &mut Option<Box<Node>>,
         others: &mut [Node],
         target: &RangeEntry,
     ) {
         let Analyzer { resolver, rewriter, .. } = self.walk;
-        rewriter.match_filters(condition, others, resolver);
-        let matched = rewriter.match_target(condition, target, resolver);
+        rewriter.push_down_filters(condition, others, resolver);
+        let matched = rewriter.take_target_filters(condition, target, resolver);
         condition.children(self.walk);
-        put_back(condition, matched);
+        restore_filters(condition, matched);
     }
 
-    pub(crate) fn merge(&mut self, merge: &mut pb::MergeStmt) {
-        self.walk.collector.kind(StatementKind::Merge, &self.walk.clause);
+    pub(crate) fn analyze_merge(&mut self, merge: &mut pb::MergeStmt) {
+        self.walk.collector.add_kind(StatementKind::Merge, &self.walk.clause);
         // MERGE always copies rows from a source.
-        self.walk.collector.keeps_rows(true, &self.walk.clause);
-        self.walk.level(|walk| {
-            walk.with(merge.with_clause.as_mut());
+        self.walk.collector.record_persisted_rows(true, &self.walk.clause);
+        self.walk.with_query_level(|walk| {
+            walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
-            walk.script.read_made(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) =
-                walk.collector.write_to(relation, &mut walk.resolver, &walk.script, &walk.clause);
-            walk.dml().shown_by_clauses(merge, relation, found.as_ref(), &entry);
+            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            let (found, entry) = walk.collector.resolve_write_target(
+                relation,
+                &mut walk.resolver,
+                &walk.script,
+                &walk.clause,
+            );
+            walk.dml().record_merge_extent(merge, relation, found.as_ref(), &entry);
             // The target's rows are read for matching, whatever the actions are.
             if let Some(found) = &found {
-                walk.collector.read(found, &[], !relation.inh, &walk.resolver, &walk.clause);
+                walk.collector.record_read(found, &[], !relation.inh, &walk.resolver, &walk.clause);
             }
-            walk.resolver.push(entry.clone());
+            walk.resolver.push_entry(entry.clone());
             if let Some(source) = merge.source_relation.as_mut() {
-                walk.range(source);
+                walk.analyze_from_item(source);
             }
             merge.join_condition.children(walk);
             let mut columns = Vec::new();
@@ -218,13 +259,13 @@ impl DmlAnalyzer<'_, '_> {
                 let Some(NodeEnum::MergeWhenClause(clause)) = clause.node.as_mut() else {
                     continue;
                 };
-                let named = assigned(&clause.target_list);
+                let named = assigned_columns(&clause.target_list);
                 let all = named.is_empty();
                 columns.extend(if all { all_columns(found.as_ref()) } else { named });
                 if clause.command_type() == pb::CmdType::CmdUpdate {
                     let mut set = std::mem::take(&mut clause.target_list);
                     clause.children(walk);
-                    walk.dml().assignments(
+                    walk.dml().analyze_set_list(
                         &mut set,
                         (found.as_ref(), &entry),
                         &mut merge.with_clause,
@@ -235,22 +276,22 @@ impl DmlAnalyzer<'_, '_> {
                 }
             }
             walk.resolver.set_partly_visible(before);
-            walk.dml().write_target(found.as_ref(), &entry, &columns);
-            walk.dml().returning(merge.returning_clause.as_mut(), &entry);
+            walk.dml().record_target_write(found.as_ref(), &entry, &columns);
+            walk.dml().analyze_returning(merge.returning_clause.as_mut(), &entry);
         });
     }
 }
 
 impl FactCollector {
     /// Resolves the target of a write to a range entry, without recording a read or a write.
-    pub(crate) fn target(
+    pub(crate) fn resolve_target(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
         clause: &ClauseContext,
     ) -> (Option<Relation>, RangeEntry) {
-        let (alias, _) = alias_of(relation.alias.as_ref());
+        let (alias, _) = alias_and_columns(relation.alias.as_ref());
         let name = if alias.is_empty() { &relation.relname } else { alias };
         match self.resolve(relation, resolver, script, clause) {
             ResolvedRelation::Relation(found) => {
@@ -260,7 +301,7 @@ impl FactCollector {
             }
             ResolvedRelation::System(schema) => {
                 let what = format!("{schema}.{}", relation.relname);
-                self.opaque(OpaqueReason::UnknownRelation(what));
+                self.mark_opaque(OpaqueReason::UnknownRelation(what));
                 (None, RangeEntry::derived(name))
             }
             ResolvedRelation::Temporary | ResolvedRelation::Unknown => {
@@ -270,16 +311,16 @@ impl FactCollector {
     }
 
     /// Resolves the target of a write that this statement performs.
-    fn write_to(
+    fn resolve_write_target(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
         clause: &ClauseContext,
     ) -> (Option<Relation>, RangeEntry) {
-        let target = self.target(relation, resolver, script, clause);
+        let target = self.resolve_target(relation, resolver, script, clause);
         if target.0.is_none() {
-            script.write_made(relation, resolver, self);
+            script.record_created_write(relation, resolver, self);
         }
         target
     }
@@ -306,10 +347,10 @@ impl NameResolver<'_> {
             };
             match fields.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
                 [.., table, "*"] if *table == target.alias => {
-                    clause.exprs.extend(columns.iter().map(|c| column_of(target, c)));
+                    clause.exprs.extend(columns.iter().map(|c| returning_column_node(target, c)));
                 }
                 ["*"] if alone => {
-                    clause.exprs.extend(columns.iter().map(|c| column_of(target, c)));
+                    clause.exprs.extend(columns.iter().map(|c| returning_column_node(target, c)));
                 }
                 [.., name] if *name != "*" && result.name.is_empty() => {
                     result.name = (*name).to_owned();
@@ -322,7 +363,7 @@ impl NameResolver<'_> {
 }
 
 /// Builds `alias.column AS column` for a RETURNING list.
-fn column_of(entry: &RangeEntry, column: &str) -> Node {
+fn returning_column_node(entry: &RangeEntry, column: &str) -> Node {
     let fields = [entry.alias.as_str(), column]
         .map(|text| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) });
     let reference = pb::ColumnRef { fields: fields.into(), location: 0 };
@@ -337,25 +378,25 @@ fn column_of(entry: &RangeEntry, column: &str) -> Node {
 }
 
 /// Returns the maximum number of values in each row of an INSERT's query.
-fn values_of(query: Option<&Node>) -> usize {
+fn max_values_per_row(query: Option<&Node>) -> usize {
     let Some(query) = query else { return 0 };
     let Some(NodeEnum::SelectStmt(select)) = &query.node else { return usize::MAX };
     let row: Vec<Option<&Node>> = match select.values_lists.first().map(|row| &row.node) {
         Some(Some(NodeEnum::List(row))) => row.items.iter().map(Some).collect(),
-        _ => select.target_list.iter().map(value_of).collect(),
+        _ => select.target_list.iter().map(target_value).collect(),
     };
-    let known = !row.is_empty() && row.iter().all(|value| value.is_some_and(is_one));
+    let known = !row.is_empty() && row.iter().all(|value| value.is_some_and(is_single_value));
     if known { row.len() } else { usize::MAX }
 }
 
-fn value_of(target: &Node) -> Option<&Node> {
+fn target_value(target: &Node) -> Option<&Node> {
     match &target.node {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref(),
         _ => None,
     }
 }
 
-fn subscripts(walk: &mut Analyzer<'_>, column: &mut Node) {
+fn analyze_subscripts(walk: &mut Analyzer<'_>, column: &mut Node) {
     if let Some(NodeEnum::ResTarget(target)) = column.node.as_mut() {
         target.indirection.children(walk);
     }

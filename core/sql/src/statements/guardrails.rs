@@ -23,23 +23,25 @@ pub(crate) fn is_access_mode(name: &str) -> bool {
 
 /// Adds the guardrail facts of `tree` to `facts`. Returns the number of writes whose command tag
 /// has a row count.
-pub(crate) fn note(
+pub(crate) fn record_facts(
     tree: &pb::ParseResult,
     catalog: &Catalog,
     names: &NameContext,
     facts: &mut StatementFacts,
 ) -> u32 {
-    let mut guard = GuardrailPass { catalog, names, facts, counted: 0, moved: false };
+    let mut guard =
+        GuardrailPass { catalog, names, facts, counted_writes: 0, names_changed: false };
     for raw in &tree.stmts {
-        guard.inner(raw.stmt.as_deref());
-        guard.moved |= raw.stmt.as_deref().and_then(|s| s.node.as_ref()).is_none_or(moves_names);
+        guard.visit_statement(raw.stmt.as_deref());
+        guard.names_changed |=
+            raw.stmt.as_deref().and_then(|s| s.node.as_ref()).is_none_or(may_change_resolution);
     }
-    guard.counted
+    guard.counted_writes
 }
 
 /// Returns true if a statement may change how the next one resolves unqualified names. Any function
 /// call may do so.
-fn moves_names(statement: &NodeEnum) -> bool {
+fn may_change_resolution(statement: &NodeEnum) -> bool {
     use pb::TransactionStmtKind as K;
     match statement {
         NodeEnum::CreateStmt(create) => {
@@ -64,31 +66,31 @@ struct GuardrailPass<'a> {
     catalog: &'a Catalog,
     names: &'a NameContext,
     facts: &'a mut StatementFacts,
-    counted: u32,
+    counted_writes: u32,
     /// E2: true if an earlier statement of the query string may change how unqualified names
     /// resolve.
-    moved: bool,
+    names_changed: bool,
 }
 
 impl GuardrailPass<'_> {
-    fn inner(&mut self, node: Option<&Node>) {
+    fn visit_statement(&mut self, node: Option<&Node>) {
         let Some(node) = node.and_then(|n| n.node.as_ref()) else { return };
         match node {
             NodeEnum::InsertStmt(_)
             | NodeEnum::UpdateStmt(_)
             | NodeEnum::DeleteStmt(_)
-            | NodeEnum::MergeStmt(_) => self.counted = self.counted.saturating_add(1),
+            | NodeEnum::MergeStmt(_) => self.counted_writes = self.counted_writes.saturating_add(1),
             NodeEnum::TruncateStmt(_) => self.facts.uncounted_changes = true,
-            NodeEnum::PrepareStmt(prepare) => self.inner(prepare.query.as_deref()),
+            NodeEnum::PrepareStmt(prepare) => self.visit_statement(prepare.query.as_deref()),
             NodeEnum::ExplainStmt(explain) => {
                 // The tag of EXPLAIN ANALYZE counts nothing.
-                let before = self.counted;
-                self.inner(explain.query.as_deref());
-                self.counted = before;
+                let before = self.counted_writes;
+                self.visit_statement(explain.query.as_deref());
+                self.counted_writes = before;
                 let inner = explain.query.as_deref().and_then(|query| query.node.as_ref());
                 // The prepared statement may be a write.
-                self.facts.uncounted_changes |=
-                    matches!(inner, Some(NodeEnum::ExecuteStmt(_))) && utility::runs(explain);
+                self.facts.uncounted_changes |= matches!(inner, Some(NodeEnum::ExecuteStmt(_)))
+                    && utility::is_explain_analyze(explain);
             }
             NodeEnum::DeclareCursorStmt(cursor) => {
                 let hold = cursor.options & CURSOR_OPT_HOLD != 0;
@@ -102,162 +104,174 @@ impl GuardrailPass<'_> {
                 let name = Some(close.portalname.clone()).filter(|name| !name.is_empty());
                 self.facts.cursors.insert(CursorUse::Close(name));
             }
-            NodeEnum::VariableSetStmt(set) => self.set(set),
-            NodeEnum::TransactionStmt(transaction) => self.modes(&transaction.options),
-            _ => self.definition(node),
+            NodeEnum::VariableSetStmt(set) => self.check_set_statement(set),
+            NodeEnum::TransactionStmt(transaction) => {
+                self.check_transaction_modes(&transaction.options)
+            }
+            _ => self.visit_ddl(node),
         }
     }
 
-    fn set(&mut self, set: &pb::VariableSetStmt) {
+    fn check_set_statement(&mut self, set: &pb::VariableSetStmt) {
         let name = set.name.to_ascii_lowercase();
         match set.kind() {
-            pb::VariableSetKind::VarSetMulti => self.modes(&set.args),
+            pb::VariableSetKind::VarSetMulti => self.check_transaction_modes(&set.args),
             _ if !is_access_mode(&name) => {}
             pb::VariableSetKind::VarSetValue if set.args.len() == 1 && is_on(set.args.first()) => {}
             // Back to what the connection started with, which the edge chose.
             pb::VariableSetKind::VarSetDefault | pb::VariableSetKind::VarReset
                 if name == "default_transaction_read_only" => {}
-            _ => self.read_write(),
+            _ => self.record_read_write_mode(),
         }
     }
 
     /// Checks the transaction modes of BEGIN, SET TRANSACTION or SET SESSION CHARACTERISTICS.
-    fn modes(&mut self, options: &[Node]) {
+    fn check_transaction_modes(&mut self, options: &[Node]) {
         for option in options {
             if let Some(NodeEnum::DefElem(option)) = &option.node
                 && is_access_mode(&option.defname)
                 && !is_on(option.arg.as_deref())
             {
-                self.read_write();
+                self.record_read_write_mode();
             }
         }
     }
 
-    fn read_write(&mut self) {
+    fn record_read_write_mode(&mut self) {
         self.facts.session.insert(SessionEffect::ReadWrite);
     }
 
-    fn definition(&mut self, node: &NodeEnum) {
+    fn visit_ddl(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
         use pb::ObjectType as T;
         match node {
-            N::CreateStmt(s) => self.made(s.relation.as_ref(), T::ObjectTable),
+            N::CreateStmt(s) => self.record_new_relation(s.relation.as_ref(), T::ObjectTable),
             N::CreateForeignTableStmt(s) => {
                 let relation = s.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                self.made(relation, T::ObjectForeignTable);
+                self.record_new_relation(relation, T::ObjectForeignTable);
             }
             N::CreateTableAsStmt(s) => {
-                self.made(s.into.as_ref().and_then(|i| i.rel.as_ref()), s.objtype());
+                self.record_new_relation(s.into.as_ref().and_then(|i| i.rel.as_ref()), s.objtype());
             }
             N::SelectStmt(s) => {
                 if let Some(into) = &s.into_clause {
-                    self.made(into.rel.as_ref(), T::ObjectTable);
+                    self.record_new_relation(into.rel.as_ref(), T::ObjectTable);
                 }
             }
-            N::ViewStmt(s) => self.made(s.view.as_ref(), T::ObjectView),
-            N::CreateSeqStmt(s) => self.made(s.sequence.as_ref(), T::ObjectSequence),
-            N::CompositeTypeStmt(s) => self.made(s.typevar.as_ref(), T::ObjectType),
-            N::IndexStmt(s) => self.known(s.relation.as_ref(), T::ObjectIndex),
-            N::AlterTableStmt(s) => self.known(s.relation.as_ref(), s.objtype()),
-            N::AlterSeqStmt(s) => self.known(s.sequence.as_ref(), T::ObjectSequence),
-            N::CreateTrigStmt(s) => self.known(s.relation.as_ref(), T::ObjectTrigger),
-            N::RuleStmt(s) => self.known(s.relation.as_ref(), T::ObjectRule),
-            N::CreatePolicyStmt(s) => self.known(s.table.as_ref(), T::ObjectPolicy),
-            N::AlterPolicyStmt(s) => self.known(s.table.as_ref(), T::ObjectPolicy),
-            N::RefreshMatViewStmt(s) => self.known(s.relation.as_ref(), T::ObjectMatview),
+            N::ViewStmt(s) => self.record_new_relation(s.view.as_ref(), T::ObjectView),
+            N::CreateSeqStmt(s) => self.record_new_relation(s.sequence.as_ref(), T::ObjectSequence),
+            N::CompositeTypeStmt(s) => self.record_new_relation(s.typevar.as_ref(), T::ObjectType),
+            N::IndexStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectIndex),
+            N::AlterTableStmt(s) => self.record_relation_ddl(s.relation.as_ref(), s.objtype()),
+            N::AlterSeqStmt(s) => self.record_relation_ddl(s.sequence.as_ref(), T::ObjectSequence),
+            N::CreateTrigStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectTrigger),
+            N::RuleStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectRule),
+            N::CreatePolicyStmt(s) => self.record_relation_ddl(s.table.as_ref(), T::ObjectPolicy),
+            N::AlterPolicyStmt(s) => self.record_relation_ddl(s.table.as_ref(), T::ObjectPolicy),
+            N::RefreshMatViewStmt(s) => {
+                self.record_relation_ddl(s.relation.as_ref(), T::ObjectMatview)
+            }
             N::CreateFunctionStmt(s) => {
                 let kind = if s.is_procedure { T::ObjectProcedure } else { T::ObjectFunction };
-                self.made_by_name(&s.funcname, kind);
+                self.record_new_object(&s.funcname, kind);
             }
-            N::CreateDomainStmt(s) => self.made_by_name(&s.domainname, T::ObjectDomain),
-            N::CreateEnumStmt(s) => self.made_by_name(&s.type_name, T::ObjectType),
-            N::CreateRangeStmt(s) => self.made_by_name(&s.type_name, T::ObjectType),
-            N::DefineStmt(s) => self.made_by_name(&s.defnames, s.kind()),
-            N::CreateStatsStmt(s) => self.made_by_name(&s.defnames, T::ObjectStatisticExt),
-            N::CreateSchemaStmt(s) => self.place(Some(s.schemaname.clone()), T::ObjectSchema),
+            N::CreateDomainStmt(s) => self.record_new_object(&s.domainname, T::ObjectDomain),
+            N::CreateEnumStmt(s) => self.record_new_object(&s.type_name, T::ObjectType),
+            N::CreateRangeStmt(s) => self.record_new_object(&s.type_name, T::ObjectType),
+            N::DefineStmt(s) => self.record_new_object(&s.defnames, s.kind()),
+            N::CreateStatsStmt(s) => self.record_new_object(&s.defnames, T::ObjectStatisticExt),
+            N::CreateSchemaStmt(s) => {
+                self.record_ddl_target(Some(s.schemaname.clone()), T::ObjectSchema)
+            }
             N::DropStmt(s) => {
                 for object in &s.objects {
-                    self.object(Some(object), s.remove_type());
+                    self.record_object_ddl(Some(object), s.remove_type());
                 }
             }
-            _ => self.alteration(node),
+            _ => self.visit_alter(node),
         }
     }
 
-    fn alteration(&mut self, node: &NodeEnum) {
+    fn visit_alter(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
         use pb::ObjectType as T;
         match node {
             N::RenameStmt(s) => match &s.relation {
-                Some(relation) => self.known(Some(relation), s.rename_type()),
+                Some(relation) => self.record_relation_ddl(Some(relation), s.rename_type()),
                 None if s.rename_type() == T::ObjectSchema => {
-                    self.place(Some(s.subname.clone()), T::ObjectSchema);
-                    self.place(Some(s.newname.clone()), T::ObjectSchema);
+                    self.record_ddl_target(Some(s.subname.clone()), T::ObjectSchema);
+                    self.record_ddl_target(Some(s.newname.clone()), T::ObjectSchema);
                 }
-                None => self.object(s.object.as_deref(), s.rename_type()),
+                None => self.record_object_ddl(s.object.as_deref(), s.rename_type()),
             },
             N::AlterObjectSchemaStmt(s) => {
                 match &s.relation {
-                    Some(relation) => self.known(Some(relation), s.object_type()),
-                    None => self.object(s.object.as_deref(), s.object_type()),
+                    Some(relation) => self.record_relation_ddl(Some(relation), s.object_type()),
+                    None => self.record_object_ddl(s.object.as_deref(), s.object_type()),
                 }
-                self.place(Some(s.newschema.clone()), s.object_type());
+                self.record_ddl_target(Some(s.newschema.clone()), s.object_type());
             }
             N::AlterOwnerStmt(s) => match &s.relation {
-                Some(relation) => self.known(Some(relation), s.object_type()),
-                None => self.object(s.object.as_deref(), s.object_type()),
+                Some(relation) => self.record_relation_ddl(Some(relation), s.object_type()),
+                None => self.record_object_ddl(s.object.as_deref(), s.object_type()),
             },
-            N::CommentStmt(s) => self.object(s.object.as_deref(), s.objtype()),
-            N::SecLabelStmt(s) => self.object(s.object.as_deref(), s.objtype()),
+            N::CommentStmt(s) => self.record_object_ddl(s.object.as_deref(), s.objtype()),
+            N::SecLabelStmt(s) => self.record_object_ddl(s.object.as_deref(), s.objtype()),
             N::AlterFunctionStmt(s) => {
                 let name = s.func.as_ref().map(|f| f.objname.as_slice()).unwrap_or_default();
-                self.existing(&parse::strings(name), T::ObjectFunction);
+                self.record_ddl_by_name(&parse::strings(name), T::ObjectFunction);
             }
-            N::AlterEnumStmt(s) => self.existing(&parse::strings(&s.type_name), T::ObjectType),
-            N::AlterTypeStmt(s) => self.existing(&parse::strings(&s.type_name), T::ObjectType),
-            N::AlterDomainStmt(s) => self.existing(&parse::strings(&s.type_name), T::ObjectDomain),
+            N::AlterEnumStmt(s) => {
+                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectType)
+            }
+            N::AlterTypeStmt(s) => {
+                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectType)
+            }
+            N::AlterDomainStmt(s) => {
+                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectDomain)
+            }
             _ => {}
         }
     }
 
     /// Records a new relation, in its explicit schema or in the default creation schema.
-    fn made(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
+    fn record_new_relation(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
         let schema = relation.and_then(|r| match r.schemaname.as_str() {
             _ if r.relpersistence == "t" => Some("pg_temp".to_owned()),
             "" => self.creation_schema(),
             schema => Some(schema.to_owned()),
         });
-        self.place(schema, kind);
+        self.record_ddl_target(schema, kind);
     }
 
-    fn made_by_name(&mut self, name: &[Node], kind: pb::ObjectType) {
+    fn record_new_object(&mut self, name: &[Node], kind: pb::ObjectType) {
         let schema = match parse::strings(name).as_slice() {
             [_] => self.creation_schema(),
             [.., schema, _] => Some(schema.clone()),
             [] => None,
         };
-        self.place(schema, kind);
+        self.record_ddl_target(schema, kind);
     }
 
     fn creation_schema(&self) -> Option<String> {
-        if self.moved {
+        if self.names_changed {
             return None;
         }
         Some(self.names.creation_schema()).filter(|schema| !schema.is_empty()).map(str::to_owned)
     }
 
     /// Records DDL on an existing relation.
-    fn known(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
+    fn record_relation_ddl(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
         let parts = match relation {
             None => Vec::new(),
             Some(r) if r.schemaname.is_empty() => vec![r.relname.clone()],
             Some(r) => vec![r.schemaname.clone(), r.relname.clone()],
         };
-        self.existing(&parts, kind);
+        self.record_ddl_by_name(&parts, kind);
     }
 
     /// Records DDL on an object, named in any of the forms that the grammar uses.
-    fn object(&mut self, object: Option<&Node>, kind: pb::ObjectType) {
+    fn record_object_ddl(&mut self, object: Option<&Node>, kind: pb::ObjectType) {
         use pb::ObjectType as T;
         let mut parts = match object.and_then(|o| o.node.as_ref()) {
             Some(NodeEnum::List(list)) => parse::strings(&list.items),
@@ -267,7 +281,7 @@ impl GuardrailPass<'_> {
             _ => Vec::new(),
         };
         match kind {
-            T::ObjectSchema => return self.place(parts.pop(), kind),
+            T::ObjectSchema => return self.record_ddl_target(parts.pop(), kind),
             // Named by the relation that they belong to.
             T::ObjectColumn
             | T::ObjectTabconstraint
@@ -278,13 +292,13 @@ impl GuardrailPass<'_> {
             }
             _ => {}
         }
-        self.existing(&parts, kind);
+        self.record_ddl_by_name(&parts, kind);
     }
 
-    fn existing(&mut self, parts: &[String], kind: pb::ObjectType) {
+    fn record_ddl_by_name(&mut self, parts: &[String], kind: pb::ObjectType) {
         let schema = match parts {
             [] => None,
-            [_] if self.moved => None,
+            [_] if self.names_changed => None,
             [name] => match self.names.resolve(self.catalog.into(), "", name) {
                 ResolvedRelation::Relation(found) => Some(found.schema.clone()),
                 ResolvedRelation::System(schema) => Some(schema.to_owned()),
@@ -293,16 +307,16 @@ impl GuardrailPass<'_> {
             },
             [.., schema, _] => Some(schema.clone()),
         };
-        self.place(schema, kind);
+        self.record_ddl_target(schema, kind);
     }
 
-    fn place(&mut self, schema: Option<String>, kind: pb::ObjectType) {
+    fn record_ddl_target(&mut self, schema: Option<String>, kind: pb::ObjectType) {
         let schema = schema.map(|schema| match schema.strip_prefix("pg_temp") {
             Some(_) => "pg_temp".to_owned(),
             None => schema,
         });
         self.facts.defined.schemas.insert(schema);
-        self.facts.defined.kinds.insert(sort(kind).to_owned());
+        self.facts.defined.kinds.insert(object_kind_name(kind).to_owned());
     }
 }
 
@@ -322,7 +336,7 @@ fn is_on(value: Option<&Node>) -> bool {
     }
 }
 
-fn sort(kind: pb::ObjectType) -> &'static str {
+fn object_kind_name(kind: pb::ObjectType) -> &'static str {
     use pb::ObjectType as T;
     match kind {
         T::ObjectTable | T::ObjectColumn | T::ObjectTabconstraint | T::ObjectAttribute => "table",

@@ -9,14 +9,14 @@ use writ_model::facts::{SessionEffect, ValueRetention};
 
 use crate::analyzer::{ClauseContext, FactCollector};
 use crate::masking::client_values;
-use crate::syntax_tree::nodes::{clauses, is_fixed};
+use crate::syntax_tree::nodes::{is_const_or_param, visit_clauses};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 impl FactCollector {
     /// Records that the statement persists rows that it reads, if `kept` is true.
-    pub(crate) fn keeps_rows(&mut self, kept: bool, clause: &ClauseContext) {
-        if !kept || clause.planning {
+    pub(crate) fn record_persisted_rows(&mut self, kept: bool, clause: &ClauseContext) {
+        if !kept || clause.is_plan_only {
             return;
         }
         let ended = self.facts.session.contains(&SessionEffect::TransactionEnd);
@@ -28,9 +28,9 @@ impl FactCollector {
 /// A visitor that searches values for a reference to a column or a relation.
 struct CopySourceFinder<'n> {
     /// The column being assigned. A reference to it copies nothing.
-    own: Option<&'n str>,
+    assigned_column: Option<&'n str>,
     /// True if column references refer to a VALUES list in the statement.
-    given: bool,
+    reads_values_list: bool,
     found: bool,
 }
 
@@ -42,8 +42,9 @@ impl Visitor for CopySourceFinder<'_> {
                 let fields = parse::strings(&column.fields);
                 let is_offered =
                     fields.len() > 1 && fields.first().is_some_and(|f| f == "excluded");
-                let is_own = self.own.is_some() && fields.last().map(String::as_str) == self.own;
-                self.found |= !(self.given || is_offered || is_own);
+                let is_own = self.assigned_column.is_some()
+                    && fields.last().map(String::as_str) == self.assigned_column;
+                self.found |= !(self.reads_values_list || is_offered || is_own);
             }
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(NodeEnum::RangeVar(_)) => self.found = true,
@@ -58,34 +59,36 @@ impl Visitor for CopySourceFinder<'_> {
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
         select.values_lists.children(self);
-        clauses(select, self);
+        visit_clauses(select, self);
     }
 }
 
 /// Returns true if an INSERT copies data from existing rows.
-pub(crate) fn inserts(rows: Option<&mut Node>) -> bool {
+pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
     let given = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
-        Some(NodeEnum::SelectStmt(select)) => client_values::listed_behind(select).is_some(),
+        Some(NodeEnum::SelectStmt(select)) => client_values::wrapped_values_list(select).is_some(),
         _ => false,
     };
-    let mut sources = CopySourceFinder { own: None, given, found: false };
+    let mut sources =
+        CopySourceFinder { assigned_column: None, reads_values_list: given, found: false };
     rows.into_iter().for_each(|rows| rows.children(&mut sources));
     sources.found
 }
 
 /// Returns true if an assignment copies from another column. `alone` is true if no other relation
 /// is in scope.
-pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
+pub(crate) fn set_list_copies_data(targets: &mut [Node], alone: bool) -> bool {
     targets.iter_mut().any(|target| {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
         let own = alone.then_some(target.name.as_str());
-        let mut sources = CopySourceFinder { own, given: false, found: false };
+        let mut sources =
+            CopySourceFinder { assigned_column: own, reads_values_list: false, found: false };
         target.val.children(&mut sources);
         sources.found
     })
 }
 
 /// Returns true if a call leaves row data where it can be read later.
-pub(crate) fn calls(name: &str, arguments: &[Node]) -> bool {
-    crate::builtin_functions::carries_away(name) && !arguments.iter().all(is_fixed)
+pub(crate) fn call_persists_data(name: &str, arguments: &[Node]) -> bool {
+    crate::builtin_functions::exposes_arguments(name) && !arguments.iter().all(is_const_or_param)
 }

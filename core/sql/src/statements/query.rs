@@ -14,26 +14,26 @@ use crate::names::scope::{
 };
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::output_names;
-use crate::syntax_tree::nodes::alias_of;
+use crate::syntax_tree::nodes::alias_and_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
     /// Runs `work` in a query level of its own.
-    pub(crate) fn level(&mut self, work: impl FnOnce(&mut Self)) {
+    pub(crate) fn with_query_level(&mut self, work: impl FnOnce(&mut Self)) {
         self.resolver.levels.push(QueryLevel::default());
         let ctes = self.resolver.ctes.len();
         work(self);
         self.resolver.ctes.truncate(ctes);
         if let Some(level) = self.resolver.levels.pop().filter(|level| level.locks) {
-            self.collector.locks_within(level.correlated, &mut self.resolver);
+            self.collector.propagate_subquery_locks(level.correlated, &mut self.resolver);
         }
     }
 
-    pub(crate) fn outputs(&mut self, work: impl FnOnce(&mut Self)) {
+    pub(crate) fn with_outputs_visible(&mut self, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
             if let Some(level) = walk.resolver.levels.last_mut() {
-                level.outputs = on;
+                level.outputs_visible = on;
             }
         };
         set(self, true);
@@ -42,34 +42,38 @@ impl Analyzer<'_> {
     }
 
     /// Analyses one query.
-    pub(crate) fn select_stmt(&mut self, select: &mut pb::SelectStmt) {
+    pub(crate) fn analyze_select(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
-            self.collector.effect(SessionEffect::RowLocks);
+            self.collector.add_effect(SessionEffect::RowLocks);
         }
-        self.level(|walk| {
-            walk.with(select.with_clause.as_mut());
-            let pinned =
-                walk.collector.pins_setting(select, &mut walk.resolver, &walk.script, &walk.clause);
+        self.with_query_level(|walk| {
+            walk.analyze_ctes(select.with_clause.as_mut());
+            let pinned = walk.collector.selected_setting_name(
+                select,
+                &mut walk.resolver,
+                &walk.script,
+                &walk.clause,
+            );
             let pinned = std::mem::replace(&mut walk.clause.pinned_setting, pinned);
-            let few = std::mem::replace(&mut walk.clause.takes_few, takes_few(select));
+            let few = std::mem::replace(&mut walk.clause.has_small_limit, has_small_limit(select));
             if let Some(into) = select.into_clause.as_mut() {
-                walk.collector.keeps_rows(true, &walk.clause);
-                walk.note_into(into, false);
+                walk.collector.record_persisted_rows(true, &walk.clause);
+                walk.record_into_clause(into, false);
             }
             if select.larg.is_some() || !select.values_lists.is_empty() {
-                walk.code.see_mixing();
+                walk.code.record_coercion();
             }
             // The arms of a set operation are queries of their own.
             select.larg.children(walk);
             select.rarg.children(walk);
-            let around = walk.rewriter.ask_places(select);
+            let around = walk.rewriter.request_system_columns(select);
             for item in &mut select.from_clause {
-                walk.range(item);
+                walk.analyze_from_item(item);
             }
-            walk.rewriter.places = around;
-            walk.rewriter.write_out_stars(select, &mut walk.resolver, &mut walk.collector);
-            walk.rewriter.group_dependents(select, &mut walk.resolver, &mut walk.collector);
-            walk.rewriter.match_filters(
+            walk.rewriter.system_columns = around;
+            walk.rewriter.expand_stars(select, &mut walk.resolver, &mut walk.collector);
+            walk.rewriter.group_dependent_columns(select, &mut walk.resolver, &mut walk.collector);
+            walk.rewriter.push_down_filters(
                 &mut select.where_clause,
                 &mut select.from_clause,
                 &walk.resolver,
@@ -83,34 +87,35 @@ impl Analyzer<'_> {
             // In a long chain of set operations, finding the names for every arm would be
             // quadratic.
             let plain = lists.iter().all(|list| list.is_empty());
-            let names =
-                if plain { Vec::new() } else { output_names::sure(select) }.into_iter().collect();
-            walk.ordered(&mut select.distinct_clause, &names);
-            walk.grouped(&mut select.group_clause, &names);
-            walk.ordered(&mut select.sort_clause, &names);
+            let names = if plain { Vec::new() } else { output_names::known_outputs(select) }
+                .into_iter()
+                .collect();
+            walk.analyze_sort_items(&mut select.distinct_clause, &names);
+            walk.analyze_group_items(&mut select.group_clause, &names);
+            walk.analyze_sort_items(&mut select.sort_clause, &names);
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
             walk.clause.pinned_setting = pinned;
-            walk.clause.takes_few = few;
+            walk.clause.has_small_limit = few;
         });
     }
 
     /// Analyses the CTEs of a statement. They stay in scope until its level ends.
-    pub(crate) fn with(&mut self, clause: Option<&mut pb::WithClause>) {
+    pub(crate) fn analyze_ctes(&mut self, clause: Option<&mut pb::WithClause>) {
         let Some(clause) = clause else { return };
         if clause.recursive {
             for cte in &clause.ctes {
                 if let Some(NodeEnum::CommonTableExpr(cte)) = &cte.node {
-                    self.resolver.ctes.push((cte.ctename.clone(), columns_of(cte)));
+                    self.resolver.ctes.push((cte.ctename.clone(), cte_columns(cte)));
                 }
             }
         }
         for cte in &mut clause.ctes {
             let Some(NodeEnum::CommonTableExpr(cte)) = cte.node.as_mut() else {
-                self.collector.opaque(OpaqueReason::UnknownNode("WITH".into()));
+                self.collector.mark_opaque(OpaqueReason::UnknownNode("WITH".into()));
                 continue;
             };
-            let columns = columns_of(cte);
+            let columns = cte_columns(cte);
             if let Some(query) = cte.ctequery.as_mut() {
                 // The names in SEARCH and CYCLE are columns of the CTE itself.
                 self.node(query);
@@ -122,37 +127,37 @@ impl Analyzer<'_> {
         }
     }
 
-    pub(crate) fn note_into(&mut self, into: &mut pb::IntoClause, if_absent: bool) {
+    pub(crate) fn record_into_clause(&mut self, into: &mut pb::IntoClause, if_absent: bool) {
         let Self { resolver, script, collector, code, clause, .. } = self;
-        code.see_definition();
+        code.record_ddl_event();
         if let Some(relation) = &into.rel {
-            collector.kind(StatementKind::Create, clause);
-            script.define(relation, if_absent, false, resolver, collector, clause);
+            collector.add_kind(StatementKind::Create, clause);
+            script.record_new_relation(relation, if_absent, false, resolver, collector, clause);
             // The tag of EXPLAIN ANALYZE does not count the stored rows.
             collector.facts.uncounted_changes |=
-                !clause.planning && collector.facts.kinds.contains(&StatementKind::Explain);
+                !clause.is_plan_only && collector.facts.kinds.contains(&StatementKind::Explain);
         }
         into.options.children(self);
     }
 
     /// Analyses one item of a FROM clause, and may replace the node.
-    pub(crate) fn range(&mut self, node: &mut Node) {
+    pub(crate) fn analyze_from_item(&mut self, node: &mut Node) {
         let before = self.resolver.set_partly_visible(true);
-        self.range_item(node);
+        self.dispatch_from_item(node);
         self.resolver.set_partly_visible(before);
     }
 
-    fn range_item(&mut self, node: &mut Node) {
+    fn dispatch_from_item(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RangeVar(relation)) => {
-                if let Some(masked) = self.scan(relation) {
+                if let Some(masked) = self.analyze_from_relation(relation) {
                     node.node = Some(masked);
                 }
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
                 let lateral = subselect.lateral;
-                let columns = output_names::sure_of(subselect.subquery.as_deref());
-                self.hiding(!lateral, |walk| subselect.subquery.children(walk));
+                let columns = output_names::known_node_outputs(subselect.subquery.as_deref());
+                self.with_level_hidden(!lateral, |walk| subselect.subquery.children(walk));
                 self.resolver.push_derived(subselect.alias.as_ref(), "", columns);
             }
             Some(NodeEnum::RangeFunction(function)) => {
@@ -171,28 +176,28 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::RangeTableSample(sample)) => {
                 if let Some(relation) = sample.relation.as_mut() {
-                    self.range(relation);
+                    self.analyze_from_item(relation);
                 }
                 let method = parse::strings(&sample.method);
-                self.function_name(&method, None);
+                self.record_call(&method, None);
                 sample.args.children(self);
                 sample.repeatable.children(self);
                 let sampled = sample.relation.as_deref().and_then(|r| r.node.as_ref());
                 if !matches!(sampled, Some(NodeEnum::RangeVar(_))) {
-                    match mask::sampled(sample) {
+                    match mask::push_down_tablesample(sample) {
                         Some(subselect) => node.node = Some(subselect),
-                        None => self
-                            .rewriter
-                            .refuse("TABLESAMPLE of a masked table needs constant arguments"),
+                        None => self.rewriter.refuse_rewrite(
+                            "TABLESAMPLE of a masked table needs constant arguments",
+                        ),
                     }
                 }
             }
-            Some(NodeEnum::JoinExpr(join)) => self.join(join),
-            _ => self.collector.opaque(OpaqueReason::UnknownNode("FROM".into())),
+            Some(NodeEnum::JoinExpr(join)) => self.analyze_join(join),
+            _ => self.collector.mark_opaque(OpaqueReason::UnknownNode("FROM".into())),
         }
     }
 
-    fn hiding(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
+    fn with_level_hidden(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
             walk.resolver.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
         };
@@ -205,46 +210,47 @@ impl Analyzer<'_> {
         }
     }
 
-    fn join(&mut self, join: &mut pb::JoinExpr) {
+    fn analyze_join(&mut self, join: &mut pb::JoinExpr) {
         let count = |walk: &Self| walk.resolver.levels.last().map_or(0, |l| l.entries.len());
         let start = count(self);
         if let Some(left) = join.larg.as_mut() {
-            self.range(left);
+            self.analyze_from_item(left);
         }
         let middle = count(self);
         if let Some(right) = join.rarg.as_mut() {
-            self.range(right);
+            self.analyze_from_item(right);
         }
         let Self { resolver, collector, rewriter, .. } = self;
-        if !resolver.afford(collector, rewriter) {
+        if !resolver.charge_name_lookup(collector, rewriter) {
             return;
         }
-        resolver.forget_oids(join.jointype(), start, middle);
+        resolver.clear_nullable_tableoids(join.jointype(), start, middle);
         let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
         let (left, right) = (
             entries.get(start..middle).unwrap_or_default(),
             entries.get(middle..).unwrap_or_default(),
         );
-        let width = |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.width()).sum::<usize>();
+        let width =
+            |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.column_count()).sum::<usize>();
         let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
-        let using =
-            join.using_clause.len() * entries.iter().map(|entry| entry.cost()).sum::<usize>();
-        if !resolver.spend(natural + using, collector, rewriter) {
+        let using = join.using_clause.len()
+            * entries.iter().map(|entry| entry.lookup_cost()).sum::<usize>();
+        if !resolver.charge_budget(natural + using, collector, rewriter) {
             return;
         }
         for column in parse::strings(&join.using_clause) {
-            self.join_column(left, &column);
-            self.join_column(right, &column);
+            self.record_join_column(left, &column);
+            self.record_join_column(right, &column);
         }
         if join.is_natural || !join.using_clause.is_empty() {
-            self.implicit().operator_named("=");
+            self.implicit().record_bare_operator("=");
         }
         if join.is_natural {
-            if left.iter().chain(right).any(|entry| !entry.places.is_empty()) {
-                self.rewriter.refuse("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
+            if left.iter().chain(right).any(|entry| !entry.system_columns.is_empty()) {
+                self.rewriter.refuse_rewrite("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
             }
-            self.natural(left, right);
-            self.natural(right, left);
+            self.record_natural_join(left, right);
+            self.record_natural_join(right, left);
         }
         join.quals.children(self);
         if let Some(alias) = &join.join_using_alias {
@@ -252,30 +258,30 @@ impl Analyzer<'_> {
             let source = RangeSource::Known(columns);
             let entry =
                 RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
-            self.resolver.push(entry);
+            self.resolver.push_entry(entry);
         }
         if let Some(alias) = &join.alias {
             // The alias hides the joined relations, and its columns can be any of theirs.
             for entry in left.iter().chain(right) {
-                self.read_entry(entry, None);
+                self.record_entry_read(entry, None);
             }
             if let Some(level) = self.resolver.levels.last_mut() {
                 level.entries.truncate(start);
             }
-            self.resolver.push(RangeEntry::derived(&alias.aliasname));
+            self.resolver.push_entry(RangeEntry::derived(&alias.aliasname));
         }
     }
 
-    fn join_column(&mut self, side: &[Rc<RangeEntry>], column: &str) {
+    fn record_join_column(&mut self, side: &[Rc<RangeEntry>], column: &str) {
         use crate::names::scope::ColumnLookup;
         for entry in side {
-            if let ColumnLookup::Column(column) = entry.hit(column) {
-                self.read_entry(entry, Some(&column));
+            if let ColumnLookup::Column(column) = entry.look_up_column(column) {
+                self.record_entry_read(entry, Some(&column));
             }
         }
     }
 
-    fn natural(&mut self, side: &[Rc<RangeEntry>], other: &[Rc<RangeEntry>]) {
+    fn record_natural_join(&mut self, side: &[Rc<RangeEntry>], other: &[Rc<RangeEntry>]) {
         let columns = |e: &Rc<RangeEntry>| match &e.source {
             RangeSource::Relation { columns: Some(columns), .. } if e.renames.is_empty() => {
                 Some(columns.clone())
@@ -287,26 +293,27 @@ impl Analyzer<'_> {
             match (&shared, columns(entry)) {
                 (Some(shared), Some(own)) => {
                     for column in own.iter().filter(|c| shared.iter().any(|s| s.contains(c))) {
-                        self.read_entry(entry, Some(column));
+                        self.record_entry_read(entry, Some(column));
                     }
                 }
                 // Columns that are not known can be any.
-                _ => self.read_entry(entry, None),
+                _ => self.record_entry_read(entry, None),
             }
         }
     }
 
     /// Analyses a relation in a FROM clause, and returns its replacement, if any.
-    fn scan(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
+    fn analyze_from_relation(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
         let Self { resolver, collector, rewriter, .. } = self;
-        let (alias, renames) = alias_of(relation.alias.as_ref());
+        let (alias, renames) = alias_and_columns(relation.alias.as_ref());
         let alias = alias.to_owned();
-        if !resolver.spend(resolver.ctes.len() / NAMES_PER_COMPARISON, collector, rewriter) {
+        if !resolver.charge_budget(resolver.ctes.len() / NAMES_PER_COMPARISON, collector, rewriter)
+        {
             return None;
         }
         let cte = resolver.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
         if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
-            resolver.spend(columns.len(), collector, rewriter);
+            resolver.charge_budget(columns.len(), collector, rewriter);
             resolver.push_derived(relation.alias.as_ref(), &name, columns);
             return None;
         }
@@ -322,14 +329,14 @@ impl Analyzer<'_> {
                 if self.resolver.in_view() {
                     relation.schemaname.clone_from(&found.schema);
                 }
-                self.collector.read(found, &[], only, &self.resolver, &self.clause);
-                replacement = self.replace(found, relation);
+                self.collector.record_read(found, &[], only, &self.resolver, &self.clause);
+                replacement = self.masking_subselect(found, relation);
                 if self.rewriter.masks.is_none() {
-                    self.follow_view(found);
+                    self.record_view_reads(found);
                 }
                 // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
                 let target = self.rewriter.masks.is_some()
-                    && self.clause.keeping.is_definition()
+                    && self.clause.retention.is_definition()
                     && found.kind != RelationKind::View;
                 RangeEntry {
                     target,
@@ -337,12 +344,12 @@ impl Analyzer<'_> {
                 }
             }
             ResolvedRelation::System(schema) => {
-                self.rewriter.masked_system(schema, &relation.relname);
+                self.rewriter.refuse_masked_system(schema, &relation.relname);
                 RangeEntry::system(schema, &relation.relname, &alias)
             }
             found @ (ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
                 if found == ResolvedRelation::Temporary {
-                    self.script.read_made(relation, &self.resolver, &mut self.collector);
+                    self.script.record_created_read(relation, &self.resolver, &mut self.collector);
                 }
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
@@ -358,59 +365,60 @@ impl Analyzer<'_> {
             if let RangeSource::Relation { schema, name, .. } = &entry.source
                 && let Some(found) = resolver.catalog.relation(schema, name)
             {
-                entry.oid = resolver.plain_oid(found);
-                entry.places = resolver.places_of(found, rewriter);
+                entry.oid = resolver.constant_tableoid(found);
+                entry.system_columns = resolver.needed_system_columns(found, rewriter);
             }
         }
         let unknown = matches!(entry.source, RangeSource::Relation { columns: None, .. });
         if unknown {
-            self.collector.mention_system(&entry);
+            self.collector.record_system_read(&entry);
             if !entry.renames.is_empty() {
                 // New names for columns hide which are read.
-                self.read_entry(&entry, None);
+                self.record_entry_read(&entry, None);
             }
         }
-        self.resolver.push(entry);
+        self.resolver.push_entry(entry);
         replacement
     }
 
     /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
     /// replaced.
-    fn replace(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
+    fn masking_subselect(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
         let Self { resolver, collector, code, rewriter, clause, .. } = self;
         let masks = rewriter.masks?;
         let only = !relation.inh;
-        let masked = mask::of(resolver.catalog, masks, found, only);
+        let masked = mask::for_relation(resolver.catalog, masks, found, only);
         // A limited role cannot read every view, so it reads through their definitions.
         let reaches = found.definition.is_some()
             && !found.is_system()
             && ((masks.is_restricted() && found.kind == RelationKind::View)
-                || resolver.view_reaches(found, masks, code));
+                || resolver.view_exposes_masked(found, masks, code));
         if masked.is_empty() && !reaches {
             return None;
         }
-        if clause.keeping.is_definition() {
+        if clause.retention.is_definition() {
             let is_guarded = !reaches && found.kind != RelationKind::View;
-            if !is_guarded && !collector.may_define(found, clause) {
+            if !is_guarded && !collector.record_masked_definition(found, clause) {
                 let why = "the definition would store its masked data";
-                rewriter.refuse(format!("{}.{}: {why}", found.schema, found.name));
+                rewriter.refuse_rewrite(format!("{}.{}: {why}", found.schema, found.name));
             }
             return None;
         }
         let stored = found.kind != RelationKind::View;
-        if reaches && stored && resolver.closed_store(found, masks, code) {
-            rewriter.refuse(format!("{}.{} stores masked values", found.schema, found.name));
+        if reaches && stored && resolver.must_refuse_matview(found, masks, code) {
+            rewriter
+                .refuse_rewrite(format!("{}.{} stores masked values", found.schema, found.name));
             return None;
         }
         if masked.is_empty() && stored {
             return None;
         }
-        if !resolver.spend(found.columns.len() * WRITTEN_COLUMN_COST, collector, rewriter) {
+        if !resolver.charge_budget(found.columns.len() * WRITTEN_COLUMN_COST, collector, rewriter) {
             return None;
         }
         let inner = match (&found.definition, reaches && !stored) {
             (Some(definition), true) => match self.expand_view(found, definition) {
-                Ok(select) if found.row_security => Some(mask::behind_barrier(select)),
+                Ok(select) if found.row_security => Some(mask::add_security_barrier(select)),
                 Ok(select) => Some(select),
                 Err(reason) => {
                     self.rewriter.refusal.get_or_insert(reason);
@@ -419,7 +427,7 @@ impl Analyzer<'_> {
             },
             _ => None,
         };
-        let places = self.resolver.places_of(found, &self.rewriter);
+        let places = self.resolver.needed_system_columns(found, &self.rewriter);
         let has_no_privilege = masks.is_restricted() && !found.is_system();
         let is_read = |column: &&String| {
             let mut reads = self.rewriter.known_reads.into_iter().flatten();
@@ -427,9 +435,14 @@ impl Analyzer<'_> {
         };
         let computed =
             masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
-        let source =
-            MaskedSource { relation: found, masked: &masked, only, places: &places, computed };
-        match source.subselect(inner, relation) {
+        let source = MaskedSource {
+            relation: found,
+            masked: &masked,
+            only,
+            system_columns: &places,
+            computed,
+        };
+        match source.build_subselect(inner, relation) {
             Ok(node) => Some(node),
             Err(reason) => {
                 self.rewriter.refusal.get_or_insert(reason);
@@ -448,29 +461,36 @@ impl NameResolver<'_> {
     /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
     /// renames them.
     fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
-        let (alias, renames) = alias_of(alias);
+        let (alias, renames) = alias_and_columns(alias);
         let sure = if renames.is_empty() { columns } else { renames };
         let name = if alias.is_empty() { name } else { alias };
-        self.push(RangeEntry { source: RangeSource::Derived(sure), ..RangeEntry::derived(name) });
+        self.push_entry(RangeEntry {
+            source: RangeSource::Derived(sure),
+            ..RangeEntry::derived(name)
+        });
     }
 
     /// Returns the system columns to add to the subselect that replaces `relation`.
-    fn places_of(&self, relation: &Relation, rewriter: &MaskRewriter<'_>) -> Vec<&'static str> {
+    fn needed_system_columns(
+        &self,
+        relation: &Relation,
+        rewriter: &MaskRewriter<'_>,
+    ) -> Vec<&'static str> {
         let is_needed = |place: &&str| {
-            mask::has_places(relation)
-                && (*place != "tableoid" || self.plain_oid(relation).is_none())
+            mask::may_show_system_columns(relation)
+                && (*place != "tableoid" || self.constant_tableoid(relation).is_none())
         };
-        rewriter.places.iter().copied().filter(is_needed).collect()
+        rewriter.system_columns.iter().copied().filter(is_needed).collect()
     }
 
     /// Returns the oid of a plain table without children, for which `tableoid` is constant.
-    fn plain_oid(&self, relation: &Relation) -> Option<u32> {
+    fn constant_tableoid(&self, relation: &Relation) -> Option<u32> {
         let alone = self.catalog.children(relation.oid).is_empty();
         (alone && relation.kind == RelationKind::Table).then_some(relation.oid)
     }
 
     /// Clears the constant `tableoid` of the entries on the nullable side of an outer join.
-    fn forget_oids(&mut self, kind: pb::JoinType, start: usize, middle: usize) {
+    fn clear_nullable_tableoids(&mut self, kind: pb::JoinType, start: usize, middle: usize) {
         let Some(level) = self.levels.last_mut() else { return };
         for (at, entry) in level.entries.iter_mut().enumerate().skip(start) {
             let kept = match kind {
@@ -487,9 +507,9 @@ impl NameResolver<'_> {
 }
 
 impl MaskRewriter<'_> {
-    fn masked_system(&mut self, schema: &str, name: &str) {
+    fn refuse_masked_system(&mut self, schema: &str, name: &str) {
         if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
-            self.refuse(format!(
+            self.refuse_rewrite(format!(
                 "{schema}.{name}: its columns are missing from the catalog snapshot"
             ));
         }
@@ -497,9 +517,9 @@ impl MaskRewriter<'_> {
 }
 
 /// Returns the columns that a CTE is known to have.
-fn columns_of(cte: &pb::CommonTableExpr) -> Vec<String> {
+fn cte_columns(cte: &pb::CommonTableExpr) -> Vec<String> {
     let named = parse::strings(&cte.aliascolnames);
-    if named.is_empty() { output_names::sure_of(cte.ctequery.as_deref()) } else { named }
+    if named.is_empty() { output_names::known_node_outputs(cte.ctequery.as_deref()) } else { named }
 }
 
 fn function_name(functions: &[Node]) -> String {
@@ -509,14 +529,14 @@ fn function_name(functions: &[Node]) -> String {
     });
     match call.and_then(|c| c.node.as_ref()) {
         Some(NodeEnum::FuncCall(call)) => {
-            call.funcname.last().and_then(parse::string).unwrap_or_default().to_owned()
+            call.funcname.last().and_then(parse::as_string).unwrap_or_default().to_owned()
         }
         _ => UNKNOWN_ALIAS.to_owned(),
     }
 }
 
 /// Returns true if a query stops after a few rows, without having evaluated more.
-pub(crate) fn takes_few(select: &pb::SelectStmt) -> bool {
+pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
     let few = |limit: &Node| match &limit.node {
         Some(NodeEnum::AConst(value)) => {
             matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=LOCKS_MAX).contains(&n.ival))

@@ -6,7 +6,7 @@ use writ_model::{OpaqueReason, StatementKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver};
 use crate::charset::Charset;
-use crate::hints::is_name;
+use crate::hints::is_valid_name;
 use crate::masking::client_values;
 use crate::names::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
@@ -42,7 +42,7 @@ pub(crate) enum SettingEffect {
 }
 
 /// Classifies the setting `name`, which must be in lower case.
-pub(crate) fn meaning(name: &str) -> SettingEffect {
+pub(crate) fn classify_setting(name: &str) -> SettingEffect {
     match name {
         "search_path"
         | "standard_conforming_strings"
@@ -67,7 +67,7 @@ pub(crate) fn meaning(name: &str) -> SettingEffect {
         // The grammar's names for SET TRANSACTION and SET SESSION CHARACTERISTICS.
         "transaction" | "transaction snapshot" | "session characteristics" => SettingEffect::Harmless,
         // No setting has such a name, so fail closed.
-        _ if !is_name(name) => SettingEffect::Server,
+        _ if !is_valid_name(name) => SettingEffect::Server,
         _ if TELLING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
         _ => SettingEffect::Harmless,
     }
@@ -76,16 +76,16 @@ pub(crate) fn meaning(name: &str) -> SettingEffect {
 /// Returns true if a client may pass the setting `name`, in lower case, at startup. These are the
 /// settings that it may SET without restriction.
 #[must_use]
-pub fn may_begin_with(name: &str) -> bool {
+pub fn is_startup_setting_allowed(name: &str) -> bool {
     name.split('.').count() <= 2
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.'))
         && !name.starts_with(SETTINGS_PREFIX)
-        && meaning(name) == SettingEffect::Harmless
+        && classify_setting(name) == SettingEffect::Harmless
 }
 
 /// Returns a setting name that is given as a constant. Returns `None` if a cast such as
 /// `::varchar(3)` could change it.
-pub(crate) fn written_name(node: &Node) -> Option<String> {
+pub(crate) fn constant_setting_name(node: &Node) -> Option<String> {
     let inner = match node.node.as_ref()? {
         NodeEnum::TypeCast(cast) => {
             let of = cast.type_name.as_ref()?;
@@ -98,7 +98,7 @@ pub(crate) fn written_name(node: &Node) -> Option<String> {
     };
     match inner.node.as_ref()? {
         NodeEnum::TypeCast(_) => None,
-        _ => parse::constant(inner).map(str::to_ascii_lowercase),
+        _ => parse::string_constant(inner).map(str::to_ascii_lowercase),
     }
 }
 
@@ -114,9 +114,9 @@ fn is_parameter(value: &Node) -> bool {
 impl FactCollector {
     /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
     /// the principal's identity, so a client must not choose them. `name` must be in lower case.
-    pub(crate) fn guard_change(&mut self, name: &str) {
+    pub(crate) fn guard_gateway_setting(&mut self, name: &str) {
         if name.starts_with(SETTINGS_PREFIX) {
-            self.opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
+            self.mark_opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
         }
     }
 
@@ -124,10 +124,11 @@ impl FactCollector {
     /// analysed (E1). `value` is the new value if it is a constant.
     pub(crate) fn guard_charset(&mut self, setting: &str, value: Option<&str>) {
         if setting.eq_ignore_ascii_case("client_encoding")
-            && let Some(name) = value.and_then(Charset::named).and_then(Charset::unread)
+            && let Some(name) =
+                value.and_then(Charset::from_name).and_then(Charset::unsupported_name)
         {
-            let known = Charset::understood();
-            self.opaque(OpaqueReason::Session(format!(
+            let known = Charset::supported_names();
+            self.mark_opaque(OpaqueReason::Session(format!(
                 "client_encoding {name} is not supported; use one of {known}"
             )));
         }
@@ -135,15 +136,15 @@ impl FactCollector {
 
     /// Marks a read of the mask key settings as opaque. The principal's identity may be read.
     /// `name` must be in lower case.
-    pub(crate) fn guard_read(&mut self, name: &str) {
+    pub(crate) fn guard_mask_key_read(&mut self, name: &str) {
         if name.starts_with(MASK_KEY_PREFIX) {
-            self.opaque(OpaqueReason::Session(format!("only the gateway reads {name}")));
+            self.mark_opaque(OpaqueReason::Session(format!("only the gateway reads {name}")));
         }
     }
 
     /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
     /// PostgreSQL check it at execution time.
-    pub(crate) fn current_setting(
+    pub(crate) fn analyze_current_setting(
         &mut self,
         args: &mut [Node],
         resolver: &mut NameResolver<'_>,
@@ -152,19 +153,19 @@ impl FactCollector {
     ) {
         let Some(name) = args.first_mut() else {
             let why = "current_setting with a setting name that is not a constant".to_owned();
-            return self.opaque(OpaqueReason::Session(why));
+            return self.mark_opaque(OpaqueReason::Session(why));
         };
-        match written_name(name) {
-            Some(name) => self.guard_read(&name),
+        match constant_setting_name(name) {
+            Some(name) => self.guard_mask_key_read(&name),
             // The gateway's own settings are not listed in `pg_settings`.
-            None if resolver.is_listed_setting(name) => {}
+            None if resolver.is_pg_settings_name(name) => {}
             // A view or a function body cannot be rewritten.
             None if clause.in_body || resolver.in_view() || !is_parameter(name) => {
                 let why = "current_setting with a setting name that is not a constant".to_owned();
-                self.opaque(OpaqueReason::Session(why));
+                self.mark_opaque(OpaqueReason::Session(why));
             }
             None => {
-                self.asks_settings = true;
+                self.reads_bound_setting = true;
                 if rewriter.masks.is_some() {
                     rewriter.is_changed = true;
                     let value = "($1000000)::pg_catalog.text";
@@ -175,9 +176,9 @@ impl FactCollector {
                         "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
                          THEN 'writ.hidden' ELSE {value} END"
                     );
-                    match client_values::filled(&text, &[&*name]) {
+                    match client_values::fill_placeholders(&text, &[&*name]) {
                         Some(guarded) => *name = guarded,
-                        None => rewriter.refuse(
+                        None => rewriter.refuse_rewrite(
                             "cannot check the setting name that is passed to current_setting",
                         ),
                     }
@@ -187,43 +188,47 @@ impl FactCollector {
     }
 
     /// Records a SET that is stored with a role, a database or a function.
-    pub(crate) fn stored_setting(
+    pub(crate) fn record_stored_setting(
         &mut self,
         set: Option<&pb::VariableSetStmt>,
         clause: &ClauseContext,
     ) {
         if let Some(set) = set {
             let name = set.name.to_ascii_lowercase();
-            self.guard_change(&name);
+            self.guard_gateway_setting(&name);
             // Later sessions or calls would switch role without a decision.
-            if meaning(&name) == SettingEffect::Role {
-                self.kind(StatementKind::SetRole, clause);
+            if classify_setting(&name) == SettingEffect::Role {
+                self.add_kind(StatementKind::SetRole, clause);
             }
         }
     }
 
     /// Records the settings among a function's options.
-    pub(crate) fn function_settings(&mut self, options: &[Node], clause: &ClauseContext) {
+    pub(crate) fn record_function_settings(&mut self, options: &[Node], clause: &ClauseContext) {
         for option in options {
             let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
             if let Some(Some(NodeEnum::VariableSetStmt(set))) = option.arg.as_ref().map(|a| &a.node)
             {
-                self.stored_setting(Some(set), clause);
+                self.record_stored_setting(Some(set), clause);
             }
         }
     }
 
     /// Records the settings that a DDL statement stores.
-    pub(crate) fn stored_settings(&mut self, definition: &NodeEnum, clause: &ClauseContext) {
+    pub(crate) fn record_ddl_settings(&mut self, definition: &NodeEnum, clause: &ClauseContext) {
         match definition {
             NodeEnum::AlterRoleSetStmt(alter) => {
-                self.stored_setting(alter.setstmt.as_ref(), clause)
+                self.record_stored_setting(alter.setstmt.as_ref(), clause)
             }
             NodeEnum::AlterDatabaseSetStmt(alter) => {
-                self.stored_setting(alter.setstmt.as_ref(), clause)
+                self.record_stored_setting(alter.setstmt.as_ref(), clause)
             }
-            NodeEnum::AlterFunctionStmt(alter) => self.function_settings(&alter.actions, clause),
-            NodeEnum::AlterSystemStmt(alter) => self.stored_setting(alter.setstmt.as_ref(), clause),
+            NodeEnum::AlterFunctionStmt(alter) => {
+                self.record_function_settings(&alter.actions, clause)
+            }
+            NodeEnum::AlterSystemStmt(alter) => {
+                self.record_stored_setting(alter.setstmt.as_ref(), clause)
+            }
             _ => {}
         }
     }
@@ -231,7 +236,7 @@ impl FactCollector {
 
 impl NameResolver<'_> {
     /// Returns true if `node` is `pg_settings.name`, as in psql's `\dconfig`.
-    fn is_listed_setting(&mut self, node: &Node) -> bool {
+    fn is_pg_settings_name(&mut self, node: &Node) -> bool {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
         let fields = parse::strings(&column.fields);
         let [alias, name] = fields.as_slice() else { return false };

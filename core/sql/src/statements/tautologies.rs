@@ -7,7 +7,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
 use crate::names::scope::SYSTEM_COLUMNS;
-use crate::syntax_tree::nodes::clauses;
+use crate::syntax_tree::nodes::visit_clauses;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
@@ -24,14 +24,14 @@ pub(crate) struct WriteTarget<'a> {
 }
 
 /// Returns true if `condition` can be false for a row of `target`.
-pub(crate) fn bounds(condition: &Node, target: WriteTarget<'_>) -> bool {
-    !always(condition, target)
+pub(crate) fn can_exclude_rows(condition: &Node, target: WriteTarget<'_>) -> bool {
+    !is_tautology(condition, target)
 }
 
 impl WriteTarget<'_> {
     /// Returns true if `column` may belong to the target. Another table's columns do not depend on
     /// the target's row.
-    fn may_have(self, column: &pb::ColumnRef) -> bool {
+    fn may_have_column(self, column: &pb::ColumnRef) -> bool {
         match parse::strings(&column.fields).as_slice() {
             [.., table, _] => table == self.alias,
             [name] => {
@@ -53,7 +53,7 @@ struct TargetRowFinder<'a> {
 impl Visitor for TargetRowFinder<'_> {
     fn node(&mut self, node: &mut Node) {
         match node.node.as_mut() {
-            Some(NodeEnum::ColumnRef(column)) => self.found |= self.target.may_have(column),
+            Some(NodeEnum::ColumnRef(column)) => self.found |= self.target.may_have_column(column),
             Some(NodeEnum::CurrentOfExpr(_)) => self.found = true,
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
@@ -67,7 +67,7 @@ impl Visitor for TargetRowFinder<'_> {
     fn range_var(&mut self, _: &mut pb::RangeVar) {}
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
-        clauses(select, self);
+        visit_clauses(select, self);
     }
 }
 
@@ -77,80 +77,81 @@ fn depends_on_rows(node: &Node, target: WriteTarget<'_>) -> bool {
     rows.found
 }
 
-fn always(node: &Node, target: WriteTarget<'_>) -> bool {
+fn is_tautology(node: &Node, target: WriteTarget<'_>) -> bool {
     let Some(inner) = node.node.as_ref() else { return true };
     if !depends_on_rows(node, target) {
         // `true`, `1 = 1`, `now() > …`, `EXISTS (SELECT 1)`: the same for every row.
         return true;
     }
     match inner {
-        NodeEnum::BoolExpr(expression) => boolean(expression, target),
-        NodeEnum::AExpr(expression) => comparison(expression),
+        NodeEnum::BoolExpr(expression) => is_boolean_tautology(expression, target),
+        NodeEnum::AExpr(expression) => is_comparison_tautology(expression),
         NodeEnum::NullTest(test) => {
             let not_null = test.nulltesttype() == pb::NullTestType::IsNotNull;
-            not_null && test.arg.as_deref().is_some_and(|a| never_null(a, target))
+            not_null && test.arg.as_deref().is_some_and(|a| is_not_null_column(a, target))
         }
         NodeEnum::CoalesceExpr(expression) => {
-            expression.args.last().is_some_and(|last| always(last, target))
+            expression.args.last().is_some_and(|last| is_tautology(last, target))
         }
         _ => false,
     }
 }
 
-fn boolean(expression: &pb::BoolExpr, target: WriteTarget<'_>) -> bool {
+fn is_boolean_tautology(expression: &pb::BoolExpr, target: WriteTarget<'_>) -> bool {
     match expression.boolop() {
-        pb::BoolExprType::AndExpr => expression.args.iter().all(|a| always(a, target)),
+        pb::BoolExprType::AndExpr => expression.args.iter().all(|a| is_tautology(a, target)),
         pb::BoolExprType::OrExpr => {
-            expression.args.iter().any(|a| always(a, target)) || covers(&expression.args)
+            expression.args.iter().any(|a| is_tautology(a, target))
+                || has_complementary_arms(&expression.args)
         }
         _ => false,
     }
 }
 
 /// Returns true if two of the arms are a condition and its negation.
-fn covers(arms: &[Node]) -> bool {
+fn has_complementary_arms(arms: &[Node]) -> bool {
     let arms = arms.get(..ARMS_MAX).unwrap_or(arms);
     let pairs =
         arms.iter().enumerate().flat_map(|(at, a)| arms.iter().skip(at + 1).map(move |b| (a, b)));
-    pairs.into_iter().any(|(a, b)| opposite(a, b) || opposite(b, a))
+    pairs.into_iter().any(|(a, b)| is_negation_of(a, b) || is_negation_of(b, a))
 }
 
-fn opposite(a: &Node, b: &Node) -> bool {
+fn is_negation_of(a: &Node, b: &Node) -> bool {
     match (&a.node, &b.node) {
         (Some(NodeEnum::NullTest(a)), Some(NodeEnum::NullTest(b))) => {
-            a.nulltesttype != b.nulltesttype && same(a.arg.as_deref(), b.arg.as_deref())
+            a.nulltesttype != b.nulltesttype && is_same_expr(a.arg.as_deref(), b.arg.as_deref())
         }
         (_, Some(NodeEnum::BoolExpr(not))) if not.boolop() == pb::BoolExprType::NotExpr => {
-            not.args.first().is_some_and(|inner| parse::same(a, inner))
+            not.args.first().is_some_and(|inner| parse::same_expression(a, inner))
         }
         (Some(NodeEnum::AExpr(a)), Some(NodeEnum::AExpr(b))) => {
-            let ops = (name(a), name(b));
+            let ops = (operator_name(a), operator_name(b));
             let pair = |x: &str, y: &str| ops == (Some(x), Some(y)) || ops == (Some(y), Some(x));
             (pair("=", "<>") || pair("<", ">=") || pair(">", "<=") || pair("<=", ">="))
-                && same(a.lexpr.as_deref(), b.lexpr.as_deref())
-                && same(a.rexpr.as_deref(), b.rexpr.as_deref())
+                && is_same_expr(a.lexpr.as_deref(), b.lexpr.as_deref())
+                && is_same_expr(a.rexpr.as_deref(), b.rexpr.as_deref())
         }
         _ => false,
     }
 }
 
-fn name(expression: &pb::AExpr) -> Option<&str> {
-    expression.name.last().and_then(parse::string)
+fn operator_name(expression: &pb::AExpr) -> Option<&str> {
+    expression.name.last().and_then(parse::as_string)
 }
 
-fn same(a: Option<&Node>, b: Option<&Node>) -> bool {
-    matches!((a, b), (Some(a), Some(b)) if parse::same(a, b))
+fn is_same_expr(a: Option<&Node>, b: Option<&Node>) -> bool {
+    matches!((a, b), (Some(a), Some(b)) if parse::same_expression(a, b))
 }
 
-fn comparison(expression: &pb::AExpr) -> bool {
+fn is_comparison_tautology(expression: &pb::AExpr) -> bool {
     use pb::AExprKind::{AexprBetween, AexprIlike, AexprLike, AexprNotDistinct, AexprOp};
-    let reflexive = same(expression.lexpr.as_deref(), expression.rexpr.as_deref());
-    let operator = name(expression);
+    let reflexive = is_same_expr(expression.lexpr.as_deref(), expression.rexpr.as_deref());
+    let operator = operator_name(expression);
     match expression.kind() {
         AexprOp => reflexive && matches!(operator, Some("=" | "<=" | ">=" | "~" | "~~")),
         AexprNotDistinct => reflexive,
         AexprLike | AexprIlike => {
-            let pattern = expression.rexpr.as_deref().and_then(parse::constant);
+            let pattern = expression.rexpr.as_deref().and_then(parse::string_constant);
             reflexive
                 || (matches!(operator, Some("~~" | "~~*"))
                     && pattern.is_some_and(|p| !p.is_empty() && p.chars().all(|c| c == '%')))
@@ -160,9 +161,9 @@ fn comparison(expression: &pb::AExpr) -> bool {
     }
 }
 
-fn never_null(node: &Node, target: WriteTarget<'_>) -> bool {
+fn is_not_null_column(node: &Node, target: WriteTarget<'_>) -> bool {
     let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
-    let name = column.fields.last().and_then(parse::string);
+    let name = column.fields.last().and_then(parse::as_string);
     let column = name.and_then(|n| target.relation.and_then(|t| t.column(n)));
     column.is_some_and(|c| c.not_null)
 }

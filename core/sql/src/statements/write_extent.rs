@@ -18,10 +18,10 @@ use crate::analyzer::{
 };
 use crate::masking::{client_values, equality_filters};
 use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::{ColumnLookup, RangeEntry, family};
+use crate::names::scope::{ColumnLookup, RangeEntry, inheritance_family};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::tautologies::{self, WriteTarget};
-use crate::syntax_tree::nodes::{assigned, is_fixed};
+use crate::syntax_tree::nodes::{assigned_columns, is_const_or_param};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
@@ -98,7 +98,7 @@ pub(crate) enum WriteAction<'c> {
 
 impl DmlAnalyzer<'_, '_> {
     /// Records the extent of an UPDATE or a DELETE.
-    pub(crate) fn shown_by_condition(
+    pub(crate) fn record_where_extent(
         &mut self,
         condition: Option<&Node>,
         relation: &pb::RangeVar,
@@ -108,23 +108,23 @@ impl DmlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let along = collector.along(found, does, resolver, script, clause);
-        let few = script.is_own(relation, resolver)
-            || resolver.names_few(condition, found, entry, along, script);
+        let few = script.is_temporary_target(relation, resolver)
+            || resolver.selects_few_rows(condition, found, entry, along, script);
         let extent = if few {
             WriteExtent::Bounded
-        } else if condition.is_some_and(|c| tautologies::bounds(c, target))
+        } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
             || found.is_some_and(|it| has_one_row(resolver.catalog, it))
         {
             WriteExtent::Filtered
         } else {
             WriteExtent::Everything
         };
-        collector.shown(extent, along, clause);
+        collector.record_extent(extent, along, clause);
     }
 
     /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
     /// that change rows.
-    pub(crate) fn shown_by_clauses(
+    pub(crate) fn record_merge_extent(
         &mut self,
         merge: &pb::MergeStmt,
         relation: &pb::RangeVar,
@@ -134,7 +134,7 @@ impl DmlAnalyzer<'_, '_> {
         use pb::{CmdType, MergeMatchKind};
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let joined = merge.join_condition.as_deref();
-        let is_joined = joined.is_some_and(|c| tautologies::bounds(c, target));
+        let is_joined = joined.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         let (mut filtered, mut matched_only) = (true, true);
         let (mut changes, mut along) = (false, 0);
         for clause in &merge.merge_when_clauses {
@@ -143,7 +143,7 @@ impl DmlAnalyzer<'_, '_> {
                 continue;
             }
             changes = true;
-            let set = assigned(&clause.target_list);
+            let set = assigned_columns(&clause.target_list);
             let deletes = clause.command_type() == CmdType::CmdDelete;
             let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
             along = along.max(self.walk.collector.along(
@@ -155,11 +155,13 @@ impl DmlAnalyzer<'_, '_> {
             ));
             matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
             let own = clause.condition.as_deref();
-            filtered &= is_joined || own.is_some_and(|c| tautologies::bounds(c, target));
+            filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
         let named = matched_only
-            && self.walk.resolver.names_few(joined, found, entry, along, &self.walk.script);
-        let extent = if !changes || named || self.walk.script.is_own(relation, &self.walk.resolver)
+            && self.walk.resolver.selects_few_rows(joined, found, entry, along, &self.walk.script);
+        let extent = if !changes
+            || named
+            || self.walk.script.is_temporary_target(relation, &self.walk.resolver)
         {
             WriteExtent::Bounded
         } else if filtered {
@@ -167,17 +169,22 @@ impl DmlAnalyzer<'_, '_> {
         } else {
             WriteExtent::Everything
         };
-        self.walk.collector.shown(extent, along, &self.walk.clause);
+        self.walk.collector.record_extent(extent, along, &self.walk.clause);
     }
 }
 
 impl FactCollector {
     /// Records the extent of a write that [`Analyzer::kind`] has counted.
-    pub(crate) fn shown(&mut self, extent: WriteExtent, along: u32, clause: &ClauseContext) {
-        if !clause.planning {
-            self.changes.shown = self.changes.shown.saturating_add(1);
-            self.changes.least = self.changes.least.min(extent);
-            self.changes.along = self.changes.along.max(along);
+    pub(crate) fn record_extent(
+        &mut self,
+        extent: WriteExtent,
+        along: u32,
+        clause: &ClauseContext,
+    ) {
+        if !clause.is_plan_only {
+            self.extents.known_count = self.extents.known_count.saturating_add(1);
+            self.extents.weakest = self.extents.weakest.min(extent);
+            self.extents.cascade_rows = self.extents.cascade_rows.max(along);
         }
     }
 
@@ -193,13 +200,15 @@ impl FactCollector {
     ) -> u32 {
         let Some(relation) = relation else { return 0 };
         if relation.kind == RelationKind::View {
-            let Some(below) = resolver.below(relation, script, self, clause) else { return 0 };
+            let Some(below) = resolver.find_view_base(relation, script, self, clause) else {
+                return 0;
+            };
             return match does {
                 WriteAction::Deletes => {
                     self.along(Some(&below.base), does, resolver, script, clause)
                 }
                 WriteAction::Sets(names) => {
-                    let set = below.columns_of(relation, names);
+                    let set = below.base_columns(relation, names);
                     self.along(Some(&below.base), WriteAction::Sets(&set), resolver, script, clause)
                 }
             };
@@ -214,7 +223,9 @@ impl FactCollector {
         // Keys may point to a partition or a child, whose rows are the parent's too.
         let members = |oid: u32| {
             let found = resolver.catalog.relation_by_oid(oid);
-            found.map(|found| family(resolver.catalog, found, false)).unwrap_or_default()
+            found
+                .map(|found| inheritance_family(resolver.catalog, found, false))
+                .unwrap_or_default()
         };
         let (mut sum, mut seen) = (0_u32, BTreeSet::from([relation.oid]));
         let mut next = vec![(relation.oid, 1_u32)];
@@ -239,7 +250,7 @@ impl FactCollector {
 
     /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
     /// one per proposed row.
-    pub(crate) fn shown_by_rows(
+    pub(crate) fn record_insert_extent(
         &mut self,
         insert: &pb::InsertStmt,
         resolver: &mut NameResolver<'_>,
@@ -249,39 +260,46 @@ impl FactCollector {
         let conflict = insert.on_conflict_clause.as_deref();
         let replaces =
             conflict.is_some_and(|c| c.action() == pb::OnConflictAction::OnconflictUpdate);
-        let is_own =
-            insert.relation.as_ref().is_some_and(|relation| script.is_own(relation, resolver));
+        let is_own = insert
+            .relation
+            .as_ref()
+            .is_some_and(|relation| script.is_temporary_target(relation, resolver));
         let relation = insert.relation.as_ref().filter(|_| replaces && !is_own);
         let found =
             relation.map(|r| resolver.names.resolve(resolver.catalog, &r.schemaname, &r.relname));
         let along = match found {
             Some(ResolvedRelation::Relation(found)) => {
-                let set = conflict.map(|c| assigned(&c.target_list)).unwrap_or_default();
+                let set = conflict.map(|c| assigned_columns(&c.target_list)).unwrap_or_default();
                 self.along(Some(found), WriteAction::Sets(&set), resolver, script, clause)
             }
             _ => 0,
         };
         let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
             None => Some(1),
-            Some(Some(NodeEnum::SelectStmt(select))) => resolver.listed(select),
+            Some(Some(NodeEnum::SelectStmt(select))) => resolver.values_row_count(select),
             Some(_) => None,
         };
-        if !clause.planning {
+        if !clause.is_plan_only {
             let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
                 // The bulk insert of ORMs. One error gives one answer however long the arrays are,
                 // so charge it like the longest list.
-                Some(Some(NodeEnum::SelectStmt(select))) if resolver.takes_arrays_apart(select) => {
+                Some(Some(NodeEnum::SelectStmt(select)))
+                    if resolver.unnests_given_arrays(select) =>
+                {
                     Some(NAMED_ROWS_MAX)
                 }
                 _ => None,
             };
             let listed = rows.or(arrays).and_then(|rows| u32::try_from(rows).ok());
-            self.offered.rows =
-                self.offered.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
+            self.proposed.rows =
+                self.proposed.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
         }
         let is_one = insert.select_stmt.is_none();
-        let bounded = !replaces || is_own || is_one || rows.is_some_and(|rows| rows <= few(along));
-        self.shown(
+        let bounded = !replaces
+            || is_own
+            || is_one
+            || rows.is_some_and(|rows| rows <= bounded_row_limit(along));
+        self.record_extent(
             if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered },
             along,
             clause,
@@ -292,7 +310,7 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
     /// element.
-    fn takes_arrays_apart(&self, select: &pb::SelectStmt) -> bool {
+    fn unnests_given_arrays(&self, select: &pb::SelectStmt) -> bool {
         let [Node { node: Some(NodeEnum::RangeFunction(range)) }] = select.from_clause.as_slice()
         else {
             return false;
@@ -300,7 +318,7 @@ impl NameResolver<'_> {
         let is_unnest = |node: &Node| match &node.node {
             Some(NodeEnum::FuncCall(call)) => {
                 parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest")
-                    && call.args.iter().all(is_fixed)
+                    && call.args.iter().all(is_const_or_param)
             }
             _ => false,
         };
@@ -321,18 +339,18 @@ impl NameResolver<'_> {
 
     /// Returns the number of rows in a VALUES list. Returns `None` if there are too many, or if a
     /// set-returning function may multiply them.
-    fn listed(&self, select: &pb::SelectStmt) -> Option<usize> {
+    fn values_row_count(&self, select: &pb::SelectStmt) -> Option<usize> {
         let is_one = |part: &Node, columns: Option<&[String]>| {
             let mut calls =
                 SetReturningFinder { catalog: self.catalog, columns, may_be_many: false };
             calls.node(&mut part.clone());
             !calls.may_be_many
         };
-        let (rows, one_each) = match client_values::listed_behind(select) {
+        let (rows, one_each) = match client_values::wrapped_values_list(select) {
             None => (&select.values_lists, true),
             Some((alias, list)) => {
                 let columns = parse::strings(&alias.colnames);
-                let mut values = client_values::in_front(select);
+                let mut values = client_values::output_and_sort_exprs(select);
                 (&list.values_lists, values.all(|value| is_one(value, Some(&columns))))
             }
         };
@@ -342,7 +360,7 @@ impl NameResolver<'_> {
 
     /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
     /// actions change for each.
-    fn names_few(
+    fn selects_few_rows(
         &self,
         condition: Option<&Node>,
         found: Option<&Relation>,
@@ -355,8 +373,13 @@ impl NameResolver<'_> {
         if self.catalog.has_changes() || script.definitions_changed {
             return false;
         }
-        BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }
-            .are_few(condition)
+        BoundedWriteCheck {
+            catalog: self.catalog,
+            entry,
+            relation,
+            rows_max: bounded_row_limit(along),
+        }
+        .matches_few_rows(condition)
     }
 }
 
@@ -364,13 +387,13 @@ impl NameResolver<'_> {
 /// table counts as filtered, not as bounded.
 fn has_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
     relation.kind == RelationKind::Table
-        && catalog.stands_alone(relation)
+        && catalog.has_no_inheritance(relation)
         && (1.0..2.0).contains(&relation.row_estimate)
 }
 
 /// Returns the row limit of a bounded write if foreign key actions change `along` more rows for
 /// each.
-fn few(along: u32) -> usize {
+fn bounded_row_limit(along: u32) -> usize {
     let along = usize::try_from(along).unwrap_or(usize::MAX);
     NAMED_ROWS_MAX / along.saturating_add(1)
 }
@@ -391,11 +414,12 @@ impl Visitor for SetReturningFinder<'_> {
             Some(NodeEnum::ColumnRef(column))
                 if self.columns.is_some_and(|known| client_values::is_column(column, known)) => {}
             Some(inner) => {
-                self.may_be_many |= !is_one(inner, self.catalog);
+                self.may_be_many |= !yields_single_value(inner, self.catalog);
                 if let NodeEnum::FuncCall(call) = inner {
                     let name = parse::strings(&call.funcname).pop().unwrap_or_default();
                     let of_users = |f: &writ_model::Function| {
-                        let extension = self.catalog.body(f.oid).and_then(|b| b.extension.as_ref());
+                        let extension =
+                            self.catalog.function_body(f.oid).and_then(|b| b.extension.as_ref());
                         f.oid >= FIRST_USER_OID && extension.is_none()
                     };
                     let is_one = ONE_VALUE.contains(&name.as_str())
@@ -414,7 +438,7 @@ impl Visitor for SetReturningFinder<'_> {
 
 /// Returns true if a node yields one value from its operands. Function calls are checked
 /// separately.
-fn is_one(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
+fn yields_single_value(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
     use NodeEnum as N;
     match node {
         // `(value).name` calls `name` if there is no such field, and a user-defined operator calls
@@ -460,7 +484,7 @@ struct BoundedWriteCheck<'a> {
     entry: &'a RangeEntry,
     relation: &'a Relation,
     /// The maximum number of rows that counts as few.
-    few: usize,
+    rows_max: usize,
 }
 
 /// A column that a condition restricts to a fixed number of values.
@@ -471,13 +495,15 @@ enum ColumnRestriction {
 }
 
 impl BoundedWriteCheck<'_> {
-    fn are_few(&self, condition: &Node) -> bool {
-        let pinned: Vec<ColumnRestriction> =
-            all_of(condition).into_iter().filter_map(|part| self.pinned(part)).collect();
+    fn matches_few_rows(&self, condition: &Node) -> bool {
+        let pinned: Vec<ColumnRestriction> = conjuncts(condition)
+            .into_iter()
+            .filter_map(|part| self.conjunct_restriction(part))
+            .collect();
         let oid = self.relation.oid;
         // Neither the primary key nor `ctid` is unique across inheritance children.
         let alone = self.catalog.children(oid).is_empty();
-        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= self.few);
+        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= self.rows_max);
         if alone && pinned.iter().any(placed) {
             return true;
         }
@@ -485,28 +511,27 @@ impl BoundedWriteCheck<'_> {
             key.kind == RelationConstraintKind::Primary && key.relation == oid
         };
         (alone || self.relation.kind == RelationKind::PartitionedTable)
-            && self
-                .catalog
-                .keys(oid)
-                .filter(|key| is_key(key))
-                .any(|key| rows(key, &pinned).is_some_and(|rows| rows <= self.few))
+            && self.catalog.keys(oid).filter(|key| is_key(key)).any(|key| {
+                max_matching_rows(key, &pinned).is_some_and(|rows| rows <= self.rows_max)
+            })
     }
 
     /// Returns the column that one conjunct of a condition restricts.
-    fn pinned(&self, part: &Node) -> Option<ColumnRestriction> {
+    fn conjunct_restriction(&self, part: &Node) -> Option<ColumnRestriction> {
         let compared = match &part.node {
             Some(NodeEnum::CurrentOfExpr(_)) => return Some(ColumnRestriction::Place(1)),
-            Some(NodeEnum::AExpr(compared)) if self.is_equality(&compared.name) => compared,
+            Some(NodeEnum::AExpr(compared)) if self.is_builtin_equality(&compared.name) => compared,
             _ => return None,
         };
         let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
         match compared.kind() {
             pb::AExprKind::AexprOp => {
                 let one = std::slice::from_ref;
-                self.column(left, one(right)).or_else(|| self.column(right, one(left)))
+                self.column_restriction(left, one(right))
+                    .or_else(|| self.column_restriction(right, one(left)))
             }
             pb::AExprKind::AexprIn => match &right.node {
-                Some(NodeEnum::List(list)) => self.column(left, &list.items),
+                Some(NodeEnum::List(list)) => self.column_restriction(left, &list.items),
                 _ => None,
             },
             _ => None,
@@ -515,9 +540,9 @@ impl BoundedWriteCheck<'_> {
 
     /// Returns the restriction from comparing `column` with `values`, which must be constants or
     /// parameters.
-    fn column(&self, column: &Node, values: &[Node]) -> Option<ColumnRestriction> {
+    fn column_restriction(&self, column: &Node, values: &[Node]) -> Option<ColumnRestriction> {
         let Some(NodeEnum::ColumnRef(reference)) = &column.node else { return None };
-        let fields: Option<Vec<&str>> = reference.fields.iter().map(parse::string).collect();
+        let fields: Option<Vec<&str>> = reference.fields.iter().map(parse::as_string).collect();
         let name = match fields?[..] {
             [name] => name,
             [table, name] if table == self.entry.alias => name,
@@ -526,13 +551,15 @@ impl BoundedWriteCheck<'_> {
             }
             _ => return None,
         };
-        match self.entry.hit(name) {
-            ColumnLookup::System(name) if name == "ctid" => {
-                values.iter().all(is_fixed).then_some(ColumnRestriction::Place(values.len()))
-            }
+        match self.entry.look_up_column(name) {
+            ColumnLookup::System(name) if name == "ctid" => values
+                .iter()
+                .all(is_const_or_param)
+                .then_some(ColumnRestriction::Place(values.len())),
             ColumnLookup::Column(real) => {
                 let column = self.relation.column(&real)?;
-                let exact = |value: &Node| equality_filters::is_exact(&column.type_name, value);
+                let exact =
+                    |value: &Node| equality_filters::is_exact_operand(&column.type_name, value);
                 values
                     .iter()
                     .all(exact)
@@ -543,12 +570,14 @@ impl BoundedWriteCheck<'_> {
     }
 
     /// Returns true if an operator is the built-in `=`, and cannot resolve to a user-defined one.
-    fn is_equality(&self, name: &[Node]) -> bool {
+    fn is_builtin_equality(&self, name: &[Node]) -> bool {
         match parse::strings(name).as_slice() {
             [schema, name] if schema == "pg_catalog" => name == "=",
             [name] if name == "=" => {
                 let of_extension = |function: u32| {
-                    self.catalog.body(function).is_some_and(|body| body.extension.is_some())
+                    self.catalog
+                        .function_body(function)
+                        .is_some_and(|body| body.extension.is_some())
                 };
                 self.catalog.operators_named("=").all(|found| of_extension(found.function))
             }
@@ -558,7 +587,7 @@ impl BoundedWriteCheck<'_> {
 }
 
 /// Returns the maximum number of matching rows, if every column of `key` is restricted.
-fn rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> Option<usize> {
+fn max_matching_rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> Option<usize> {
     let values = |number: &i16| {
         let of_column = pinned.iter().filter_map(|p| match p {
             ColumnRestriction::Column(column, values) if column == number => Some(*values),
@@ -572,7 +601,7 @@ fn rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> Option<usize>
 }
 
 /// Returns the conjuncts of a condition.
-fn all_of(condition: &Node) -> Vec<&Node> {
+fn conjuncts(condition: &Node) -> Vec<&Node> {
     let (mut open, mut parts) = (vec![condition], Vec::new());
     while let Some(node) = open.pop() {
         match &node.node {

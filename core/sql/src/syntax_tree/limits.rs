@@ -43,12 +43,12 @@ struct LimitScanner<'a> {
     at: usize,
     /// The innermost open group. `around` holds the enclosing ones.
     group: NestingGroup,
-    around: Vec<NestingGroup>,
+    outer_groups: Vec<NestingGroup>,
     longest: usize,
     statements: usize,
 }
 
-fn limit<T>(text: String) -> Result<T, OpaqueReason> {
+fn limit_error<T>(text: String) -> Result<T, OpaqueReason> {
     Err(OpaqueReason::Limit(text))
 }
 
@@ -57,15 +57,15 @@ fn limit<T>(text: String) -> Result<T, OpaqueReason> {
 /// the chosen stack can hold.
 pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
     if text.len() > TEXT_BYTES_MAX {
-        return limit(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
+        return limit_error(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
     }
     let mut scan = LimitScanner::new(text);
     while scan.peek(0).is_some() {
-        scan.token()?;
+        scan.scan_token()?;
     }
-    while !scan.around.is_empty() {
-        scan.close();
-        scan.count()?;
+    while !scan.outer_groups.is_empty() {
+        scan.close_group();
+        scan.count_token()?;
     }
     Ok(scan.longest)
 }
@@ -77,14 +77,14 @@ pub(crate) fn without_inserts(text: &str) -> String {
     while let Some(byte) = scan.peek(0) {
         let at = scan.at;
         // Only a comment that is nested too deeply stops the scanner inside a token.
-        if scan.token().is_err() && byte == b'/' {
+        if scan.scan_token().is_err() && byte == b'/' {
             return text.to_owned();
         }
-        if is_word(byte) {
+        if is_word_byte(byte) {
             is_insert =
                 is_insert.or_else(|| Some(text.get(at..scan.at)?.eq_ignore_ascii_case("insert")));
         }
-        if (byte == b';' && scan.around.is_empty()) || scan.peek(0).is_none() {
+        if (byte == b';' && scan.outer_groups.is_empty()) || scan.peek(0).is_none() {
             kept.extend(
                 text.get(start..scan.at.min(text.len())).filter(|_| is_insert != Some(true)),
             );
@@ -94,18 +94,18 @@ pub(crate) fn without_inserts(text: &str) -> String {
     kept
 }
 
-fn is_word(byte: u8) -> bool {
+fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
 }
 
-fn is_operator(byte: u8) -> bool {
+fn is_operator_byte(byte: u8) -> bool {
     b"~!@#^&|`?+-*/%<>=".contains(&byte)
 }
 
 impl<'a> LimitScanner<'a> {
     fn new(text: &'a str) -> Self {
         let (bytes, group) = (text.as_bytes(), NestingGroup::default());
-        Self { bytes, at: 0, group, around: Vec::new(), longest: 0, statements: 1 }
+        Self { bytes, at: 0, group, outer_groups: Vec::new(), longest: 0, statements: 1 }
     }
 
     fn peek(&self, ahead: usize) -> Option<u8> {
@@ -113,65 +113,69 @@ impl<'a> LimitScanner<'a> {
     }
 
     /// Counts one token.
-    fn count(&mut self) -> Result<(), OpaqueReason> {
+    fn count_token(&mut self) -> Result<(), OpaqueReason> {
         self.group.tokens += 1;
         self.longest = self.longest.max(self.group.depth());
         if self.longest > CHAIN_TOKENS_MAX {
-            return limit(format!("one list element has more than {CHAIN_TOKENS_MAX} tokens"));
+            return limit_error(format!(
+                "one list element has more than {CHAIN_TOKENS_MAX} tokens"
+            ));
         }
         Ok(())
     }
 
     /// Closes the current group, whose contents are nested below whatever follows.
-    fn close(&mut self) {
-        if let Some(around) = self.around.pop() {
+    fn close_group(&mut self) {
+        if let Some(around) = self.outer_groups.pop() {
             self.group = NestingGroup { inner: around.inner.max(self.group.depth()), ..around };
         }
     }
 
-    fn word(&mut self) {
+    fn scan_word(&mut self) {
         let start = self.at;
-        self.skip_while(is_word);
+        self.skip_while(is_word_byte);
         let word = self.bytes.get(start..self.at).unwrap_or_default();
         let is = |operator: &&str| word.eq_ignore_ascii_case(operator.as_bytes());
         self.group.set_operators += usize::from(["union", "intersect", "except"].iter().any(is));
     }
 
-    fn token(&mut self) -> Result<(), OpaqueReason> {
+    fn scan_token(&mut self) -> Result<(), OpaqueReason> {
         let (Some(byte), next) = (self.peek(0), self.peek(1)) else { return Ok(()) };
         match byte {
             b'-' if next == Some(b'-') => self.skip_while(|b| b != b'\n' && b != b'\r'),
-            b'/' if next == Some(b'*') => return self.comment(),
-            b'\'' => self.quoted(b'\'', false),
-            b'"' => self.quoted(b'"', false),
+            b'/' if next == Some(b'*') => return self.skip_block_comment(),
+            b'\'' => self.skip_quoted(b'\'', false),
+            b'"' => self.skip_quoted(b'"', false),
             b'e' | b'E' if next == Some(b'\'') => {
                 self.at += 1;
-                self.quoted(b'\'', true);
+                self.skip_quoted(b'\'', true);
             }
-            b'$' => self.dollar(),
+            b'$' => self.skip_dollar_quote(),
             b'(' | b'[' => {
                 self.at += 1;
-                self.around.push(std::mem::take(&mut self.group));
-                if self.around.len() >= NESTING_MAX {
-                    return limit(format!("parentheses are nested deeper than {NESTING_MAX}"));
+                self.outer_groups.push(std::mem::take(&mut self.group));
+                if self.outer_groups.len() >= NESTING_MAX {
+                    return limit_error(format!(
+                        "parentheses are nested deeper than {NESTING_MAX}"
+                    ));
                 }
             }
             b')' | b']' => {
                 self.at += 1;
-                self.close();
+                self.close_group();
             }
-            b',' | b';' => return self.separator(byte),
-            _ if is_word(byte) => self.word(),
-            _ if is_operator(byte) => self.operator()?,
+            b',' | b';' => return self.scan_separator(byte),
+            _ if is_word_byte(byte) => self.scan_word(),
+            _ if is_operator_byte(byte) => self.scan_operator()?,
             _ => {
                 self.at += 1;
                 return Ok(());
             }
         }
-        self.count()
+        self.count_token()
     }
 
-    fn separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
+    fn scan_separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
         self.at += 1;
         let NestingGroup { set_operators, tokens, inner, earlier } = self.group;
         self.group = NestingGroup {
@@ -180,12 +184,12 @@ impl<'a> LimitScanner<'a> {
             ..NestingGroup::default()
         };
         if byte == b';' {
-            if self.around.is_empty() {
+            if self.outer_groups.is_empty() {
                 self.group = NestingGroup::default();
             }
             self.statements += 1;
             if self.statements > STATEMENTS_MAX {
-                return limit(format!(
+                return limit_error(format!(
                     "the query string has more than {STATEMENTS_MAX} statements"
                 ));
             }
@@ -193,18 +197,20 @@ impl<'a> LimitScanner<'a> {
         Ok(())
     }
 
-    fn operator(&mut self) -> Result<(), OpaqueReason> {
+    fn scan_operator(&mut self) -> Result<(), OpaqueReason> {
         let start = self.at;
         while let Some(byte) = self.peek(0) {
             let comment = (byte == b'-' && self.peek(1) == Some(b'-'))
                 || (byte == b'/' && self.peek(1) == Some(b'*'));
-            if !is_operator(byte) || (comment && self.at > start) {
+            if !is_operator_byte(byte) || (comment && self.at > start) {
                 break;
             }
             self.at += 1;
         }
         if self.at - start > OPERATOR_RUN_MAX {
-            return limit(format!("an operator is longer than {OPERATOR_RUN_MAX} characters"));
+            return limit_error(format!(
+                "an operator is longer than {OPERATOR_RUN_MAX} characters"
+            ));
         }
         Ok(())
     }
@@ -215,7 +221,7 @@ impl<'a> LimitScanner<'a> {
         }
     }
 
-    fn comment(&mut self) -> Result<(), OpaqueReason> {
+    fn skip_block_comment(&mut self) -> Result<(), OpaqueReason> {
         let mut depth = 0_usize;
         while let Some(byte) = self.peek(0) {
             match (byte, self.peek(1)) {
@@ -223,7 +229,7 @@ impl<'a> LimitScanner<'a> {
                     self.at += 2;
                     depth += 1;
                     if depth > COMMENT_NESTING_MAX {
-                        return limit(format!(
+                        return limit_error(format!(
                             "comments are nested deeper than {COMMENT_NESTING_MAX}"
                         ));
                     }
@@ -241,7 +247,7 @@ impl<'a> LimitScanner<'a> {
         Ok(())
     }
 
-    fn quoted(&mut self, quote: u8, escapes: bool) {
+    fn skip_quoted(&mut self, quote: u8, escapes: bool) {
         loop {
             self.at += 1;
             while let Some(byte) = self.peek(0) {
@@ -252,7 +258,7 @@ impl<'a> LimitScanner<'a> {
                     break;
                 }
             }
-            if !escapes || !self.continues() {
+            if !escapes || !self.skip_to_continuation() {
                 return;
             }
         }
@@ -260,7 +266,7 @@ impl<'a> LimitScanner<'a> {
 
     /// Returns true if the string continues in another quoted part after white space, in the same
     /// escape mode, and advances to that part.
-    fn continues(&mut self) -> bool {
+    fn skip_to_continuation(&mut self) -> bool {
         let end = self.at;
         loop {
             self.skip_while(|b| b.is_ascii_whitespace() || b == 0x0b);
@@ -277,10 +283,10 @@ impl<'a> LimitScanner<'a> {
         more
     }
 
-    fn dollar(&mut self) {
+    fn skip_dollar_quote(&mut self) {
         let start = self.at;
         self.at += 1;
-        self.skip_while(|b| is_word(b) && b != b'$');
+        self.skip_while(|b| is_word_byte(b) && b != b'$');
         let numbered = self.bytes.get(start + 1).is_some_and(u8::is_ascii_digit);
         if self.peek(0) != Some(b'$') || numbered {
             return;
@@ -297,14 +303,14 @@ impl<'a> LimitScanner<'a> {
 mod tests {
     use super::*;
 
-    fn deep(text: &str) -> bool {
+    fn exceeds_limits(text: &str) -> bool {
         check(text).is_err()
     }
 
     #[test]
-    fn what_hides_in_strings_and_comments_is_not_counted() {
+    fn parentheses_in_strings_and_comments_do_not_count_as_nesting() {
         let parens = "(".repeat(NESTING_MAX + 1);
-        assert!(deep(&parens));
+        assert!(exceeds_limits(&parens));
         for (before, after) in [
             ("'", "'"),
             ("\"", "\""),
@@ -316,32 +322,35 @@ mod tests {
             ("E'a'\n'\\'", "'"),
             ("E'a' -- x'\n'\\'", "'"),
         ] {
-            assert!(!deep(&format!("{before}{parens}{after}")), "{before}");
-            assert!(deep(&format!("{before}{after}{parens}")), "{before}");
+            assert!(!exceeds_limits(&format!("{before}{parens}{after}")), "{before}");
+            assert!(exceeds_limits(&format!("{before}{after}{parens}")), "{before}");
         }
         // In a plain string a backslash quotes nothing; a dollar inside a name opens nothing.
         for before in ["'\\'", "a$$ ", "$1$ ", "'a'\n'\\'"] {
-            assert!(deep(&format!("{before}{parens}")), "{before}");
+            assert!(exceeds_limits(&format!("{before}{parens}")), "{before}");
         }
     }
 
     #[test]
-    fn nested_chains_add_up() {
+    fn nested_operator_chains_add_up_toward_the_depth_limit() {
         let arm = "+1".repeat(CHAIN_TOKENS_MAX / 8);
         let nested = format!("1{arm}+(").repeat(9);
-        assert!(deep(&nested));
+        assert!(exceeds_limits(&nested));
         let listed = format!("1{arm},").repeat(90);
-        assert!(!deep(&listed));
+        assert!(!exceeds_limits(&listed));
         // What was closed lies below what follows it.
-        assert!(deep(&format!("{}1{}", "(".repeat(9), format!("{arm})").repeat(9))));
-        assert!(!deep(&format!("(1{arm})+").repeat(90)), "these lie beside each other");
+        assert!(exceeds_limits(&format!("{}1{}", "(".repeat(9), format!("{arm})").repeat(9))));
+        assert!(!exceeds_limits(&format!("(1{arm})+").repeat(90)), "these lie beside each other");
     }
 
     #[test]
-    fn unions_nest_across_commas() {
+    fn union_chains_count_toward_the_depth_limit_across_commas() {
         let unions = |count| format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(count));
         assert!(check(&unions(5_000)).is_ok_and(|depth| depth > 5_000));
-        assert!(deep(&unions(CHAIN_TOKENS_MAX)));
-        assert!(!deep(&format!("{};", unions(5_000)).repeat(3)), "each statement begins anew");
+        assert!(exceeds_limits(&unions(CHAIN_TOKENS_MAX)));
+        assert!(
+            !exceeds_limits(&format!("{};", unions(5_000)).repeat(3)),
+            "each statement begins anew"
+        );
     }
 }

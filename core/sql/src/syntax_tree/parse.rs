@@ -19,7 +19,7 @@ const NODE_BYTES: usize = if cfg!(debug_assertions) { 32 << 10 } else { 4 << 10 
 const STACK_RESERVE_BYTES: usize = 768 << 10;
 
 /// Returns true if the remaining stack can hold a tree of depth `levels`.
-pub(crate) fn fits_here(levels: usize) -> bool {
+pub(crate) fn fits_on_stack(levels: usize) -> bool {
     stacker::remaining_stack()
         .and_then(|left| left.checked_sub(STACK_RESERVE_BYTES))
         .is_some_and(|left| left / LEVEL_BYTES >= levels)
@@ -28,13 +28,13 @@ pub(crate) fn fits_here(levels: usize) -> bool {
 /// Runs `work` on the caller's stack if that can hold the tree of `text` plus `more` levels.
 /// Otherwise, or if `work` returns `None` because a view does not fit, runs it on a large stack.
 /// Every tree must be dropped inside `work`.
-pub(crate) fn with_stack<T: Send>(
+pub(crate) fn with_enough_stack<T: Send>(
     text: &str,
     more: usize,
     work: impl Fn() -> Result<Option<T>, OpaqueReason> + Sync,
 ) -> Result<T, OpaqueReason> {
     let levels = limits::check(text)?;
-    if fits_here(levels + more)
+    if fits_on_stack(levels + more)
         && let Some(done) = work()?
     {
         return Ok(done);
@@ -100,20 +100,20 @@ pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
 
 /// Returns true if two trees are equal apart from source locations.
 pub(crate) fn same_statements(mut a: pb::ParseResult, mut b: pb::ParseResult) -> bool {
-    a.stmts.iter_mut().chain(&mut b.stmts).for_each(|it| it.forget_places(&mut |_| {}));
+    a.stmts.iter_mut().chain(&mut b.stmts).for_each(|it| it.clear_locations(&mut |_| {}));
     a.stmts == b.stmts
 }
 
 /// Returns true if two expressions are equal apart from source locations.
-pub(crate) fn same(a: &Node, b: &Node) -> bool {
+pub(crate) fn same_expression(a: &Node, b: &Node) -> bool {
     let (mut a, mut b) = (a.clone(), b.clone());
-    a.forget_places(&mut |_| {});
-    b.forget_places(&mut |_| {});
+    a.clear_locations(&mut |_| {});
+    b.clear_locations(&mut |_| {});
     a == b
 }
 
 /// The text of a String node.
-pub(crate) fn string(node: &Node) -> Option<&str> {
+pub(crate) fn as_string(node: &Node) -> Option<&str> {
     match node.node.as_ref()? {
         NodeEnum::String(s) => Some(&s.sval),
         _ => None,
@@ -122,17 +122,17 @@ pub(crate) fn string(node: &Node) -> Option<&str> {
 
 /// Returns the values of a list of String nodes. Any other node becomes `*`.
 pub(crate) fn strings(nodes: &[Node]) -> Vec<String> {
-    nodes.iter().map(|n| string(n).unwrap_or("*").to_owned()).collect()
+    nodes.iter().map(|n| as_string(n).unwrap_or("*").to_owned()).collect()
 }
 
 /// Returns the value of a string constant, ignoring casts.
-pub(crate) fn constant(node: &Node) -> Option<&str> {
+pub(crate) fn string_constant(node: &Node) -> Option<&str> {
     match node.node.as_ref()? {
         NodeEnum::AConst(c) => match c.val.as_ref()? {
             pb::a_const::Val::Sval(s) => Some(&s.sval),
             _ => None,
         },
-        NodeEnum::TypeCast(cast) => constant(cast.arg.as_deref()?),
+        NodeEnum::TypeCast(cast) => string_constant(cast.arg.as_deref()?),
         _ => None,
     }
 }

@@ -84,60 +84,60 @@ impl<T: Children> Children for Box<T> {
 /// Removes source locations from a tree, so that trees can be compared by meaning.
 pub(crate) trait ClearLocations {
     /// Sets every source location to zero. Calls `each` with every node, before it changes that node.
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum));
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum));
 }
 
 impl ClearLocations for Node {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
         if let Some(inner) = &mut self.node {
             each(inner);
-            inner.forget_places(each);
+            inner.clear_locations(each);
         }
     }
 }
 
 impl ClearLocations for pb::RangeVar {
-    fn forget_places(&mut self, _: &mut dyn FnMut(&NodeEnum)) {
+    fn clear_locations(&mut self, _: &mut dyn FnMut(&NodeEnum)) {
         // Its alias is names alone.
         self.location = 0;
     }
 }
 
 impl ClearLocations for pb::TypeName {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
         self.location = 0;
         for list in [&mut self.names, &mut self.typmods, &mut self.array_bounds] {
-            list.forget_places(each);
+            list.clear_locations(each);
         }
     }
 }
 
 impl ClearLocations for pb::SelectStmt {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
-        select_fields(self, each);
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        visit_select_fields(self, each);
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Vec<T> {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
-        self.iter_mut().for_each(|item| item.forget_places(each));
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        self.iter_mut().for_each(|item| item.clear_locations(each));
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Option<T> {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
-        self.iter_mut().for_each(|item| item.forget_places(each));
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        self.iter_mut().for_each(|item| item.clear_locations(each));
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Box<T> {
-    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
-        (**self).forget_places(each);
+    fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        (**self).clear_locations(each);
     }
 }
 
 /// Sets `value` to zero if `field` is the name of a source location.
-fn forget<T: 'static>(field: &str, value: &mut T) {
+fn clear_location<T: 'static>(field: &str, value: &mut T) {
     let place = field.contains("location")
         || matches!(field, "stmt_len" | "list_start" | "list_end")
         || matches!(field, "rexpr_list_start" | "rexpr_list_end");
@@ -149,10 +149,10 @@ fn forget<T: 'static>(field: &str, value: &mut T) {
 macro_rules! children {
     ($($name:ident: $($field:ident)* | $($plain:ident)*;)*) => {$(
         impl ClearLocations for pb::$name {
-            fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+            fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
                 let pb::$name { $($field,)* $($plain,)* } = self;
-                $($field.forget_places(each);)*
-                $(forget(stringify!($plain), $plain);)*
+                $($field.clear_locations(each);)*
+                $(clear_location(stringify!($plain), $plain);)*
                 let _ = each;
             }
         }
@@ -196,7 +196,7 @@ macro_rules! descend {
         }
 
         impl ClearLocations for NodeEnum {
-            fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+            fn clear_locations(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
                 match self {
                     NodeEnum::Integer(_)
                     | NodeEnum::Float(_)
@@ -204,8 +204,8 @@ macro_rules! descend {
                     | NodeEnum::String(_)
                     | NodeEnum::BitString(_) => {}
                     NodeEnum::AConst(constant) => constant.location = 0,
-                    $(NodeEnum::$clause(inner) => inner.forget_places(each),)*
-                    $(NodeEnum::$statement(inner) => inner.forget_places(each),)*
+                    $(NodeEnum::$clause(inner) => inner.clear_locations(each),)*
+                    $(NodeEnum::$statement(inner) => inner.clear_locations(each),)*
                     // No raw parse tree has these nodes, so their locations are not cleared.
                     $(NodeEnum::$analysed(_) => {})*
                 }
@@ -214,7 +214,7 @@ macro_rules! descend {
     };
 }
 
-fn select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEnum)) {
+fn visit_select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEnum)) {
     let pb::SelectStmt {
         distinct_clause,
         into_clause,
@@ -247,15 +247,15 @@ fn select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEnum)) {
         sort_clause,
         locking_clause,
     ] {
-        list.forget_places(each);
+        list.clear_locations(each);
     }
     for node in [where_clause, having_clause, limit_offset, limit_count] {
-        node.forget_places(each);
+        node.clear_locations(each);
     }
-    into_clause.forget_places(each);
-    with_clause.forget_places(each);
-    larg.forget_places(each);
-    rarg.forget_places(each);
+    into_clause.clear_locations(each);
+    with_clause.clear_locations(each);
+    larg.clear_locations(each);
+    rarg.clear_locations(each);
 }
 
 descend! {

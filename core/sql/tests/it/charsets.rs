@@ -1,7 +1,7 @@
 //! Tests of client encodings. SQL must be decoded as the server decodes it, and rewritten SQL must
 //! mean the same in every encoding.
 
-use writ_sql::{Charset, in_ascii};
+use writ_sql::{Charset, to_ascii_sql};
 use writ_testkit::PostgresServer;
 
 /// The supported single-byte encodings. `DOUBLE` lists the multibyte ones.
@@ -11,7 +11,7 @@ const DOUBLE: &str = "SJIS EUC_JP EUC_KR EUC_CN UHC GBK GB18030 BIG5";
 
 /// Returns a script that makes the server convert every byte sequence that could be one character.
 /// Each output line is `encoding bytes character`.
-fn conversions() -> String {
+fn conversion_script() -> String {
     format!(
         "CREATE FUNCTION one(b bytea, e text) RETURNS text LANGUAGE plpgsql AS $$
            BEGIN RETURN encode(convert_to(convert_from(b, e), 'UTF8'), 'hex');
@@ -31,22 +31,22 @@ fn conversions() -> String {
     )
 }
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn decode_hex(hex: &str) -> Vec<u8> {
     let pairs = (0..hex.len()).step_by(2).filter_map(|at| hex.get(at..at + 2));
     pairs.filter_map(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }
 
 #[test]
-fn every_character_is_read_as_the_server_reads_it() {
+fn every_character_decodes_as_in_postgres() {
     let Some(server) = PostgresServer::start() else { return };
-    let told = server.script(&conversions());
+    let told = server.script(&conversion_script());
     let mut compared = 0;
     for line in told.lines() {
         let words: Vec<_> = line.split(' ').collect();
         let [encoding, sequence, character] = words.as_slice() else { continue };
-        let charset = Charset::named(encoding).expect("one that the server has");
-        let read = charset.read(&bytes(sequence)).ok().map(|text| text.into_owned());
-        let server = Some(bytes(character)).filter(|_| *character != "-");
+        let charset = Charset::from_name(encoding).expect("one that the server has");
+        let read = charset.decode(&decode_hex(sequence)).ok().map(|text| text.into_owned());
+        let server = Some(decode_hex(character)).filter(|_| *character != "-");
         assert_eq!(read, server, "{encoding} {sequence}");
         compared += 1;
     }
@@ -54,7 +54,7 @@ fn every_character_is_read_as_the_server_reads_it() {
 }
 
 #[test]
-fn a_text_in_ascii_means_the_same() {
+fn non_ascii_sql_is_escaped_to_ascii_or_rejected() {
     for text in [
         "SELECT 'é', E'\\n\\é\\'é', $$a'\\é$$, $ü$é$$é$ü$, N'é', date'é', U&'\\0041é'",
         "SELECT \"É\".\"a\"\"\\é\", Éa AS ÑB FROM ÉÉ.tä -- it's é\n WHERE a = 'a' -- it's é\n 'é' /* é /* ü */ */",
@@ -62,22 +62,22 @@ fn a_text_in_ascii_means_the_same() {
         "CREATE FUNCTION f() RETURNS text LANGUAGE sql AS 'SELECT ''é\\'''",
         "SELECT U&\"d\\0061é\", '漢字𠀀', '\\é'",
     ] {
-        let written = in_ascii(text).unwrap_or_else(|| panic!("{text}"));
+        let written = to_ascii_sql(text).unwrap_or_else(|| panic!("{text}"));
         assert!(written.is_ascii(), "{written}");
     }
-    assert_eq!(in_ascii("SELECT 1").as_deref(), Some("SELECT 1"));
+    assert_eq!(to_ascii_sql("SELECT 1").as_deref(), Some("SELECT 1"));
     // Nothing is guessed.
-    assert_eq!(in_ascii("SELECT U&'!0041é' UESCAPE '!'"), None);
-    assert_eq!(in_ascii("SELECT é é é 'é"), None);
+    assert_eq!(to_ascii_sql("SELECT U&'!0041é' UESCAPE '!'"), None);
+    assert_eq!(to_ascii_sql("SELECT é é é 'é"), None);
 }
 
 #[test]
-fn the_server_reads_a_text_in_ascii_alike_whatever_the_encoding() {
+fn ascii_escaped_sql_gives_the_same_result_in_every_client_encoding() {
     let Some(server) = PostgresServer::start() else { return };
     let text = "SELECT encode(convert_to('é漢' || $$ü\\$$ || E'\\\\ß', 'UTF8'), 'hex')";
     let expected = server.script(text);
     assert!(expected.starts_with("c3a9"), "{expected}");
-    let written = in_ascii(text).expect("a text");
+    let written = to_ascii_sql(text).expect("a text");
     for encoding in ["UTF8", "SJIS", "BIG5", "GBK", "LATIN1", "EUC_JP"] {
         let told = server.script(&format!("SET client_encoding = '{encoding}'; {written}"));
         assert!(told.ends_with(&expected), "{encoding}: {told}");
@@ -85,7 +85,7 @@ fn the_server_reads_a_text_in_ascii_alike_whatever_the_encoding() {
 }
 
 #[test]
-fn encodings_have_the_servers_names() {
+fn encoding_names_and_aliases_match_postgres() {
     for (name, expected) in [
         ("latin-1", "LATIN1"),
         ("ISO-8859-15", "LATIN9"),
@@ -93,18 +93,18 @@ fn encodings_have_the_servers_names() {
         ("Shift_JIS", "SJIS"),
         ("koi8", "KOI8R"),
     ] {
-        assert_eq!(Charset::named(name), Charset::named(expected), "{name}");
+        assert_eq!(Charset::from_name(name), Charset::from_name(expected), "{name}");
     }
     for name in ["utf-8", "UNICODE", "sql_ascii"] {
-        assert_eq!(Charset::named(name), Some(Charset::UTF8), "{name}");
+        assert_eq!(Charset::from_name(name), Some(Charset::UTF8), "{name}");
     }
-    assert_eq!(Charset::named("johab").and_then(Charset::unread), Some("JOHAB"));
-    assert_eq!(Charset::named("utf-9"), None);
+    assert_eq!(Charset::from_name("johab").and_then(Charset::unsupported_name), Some("JOHAB"));
+    assert_eq!(Charset::from_name("utf-9"), None);
 }
 
 #[test]
 fn messages_are_written_in_the_clients_encoding() {
-    let written = |name: &str, text: &str| Charset::named(name).expect("known").write(text);
+    let written = |name: &str, text: &str| Charset::from_name(name).expect("known").encode(text);
     assert_eq!(written("LATIN1", "é漢"), b"\xe9?");
     assert_eq!(written("SJIS", "a漢\\"), b"a\x8a\xbf\\");
     assert_eq!(written("UTF8", "é"), "é".as_bytes());

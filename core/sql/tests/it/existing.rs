@@ -10,7 +10,7 @@ use writ_sql::{DefaultSearchPath, NameContext, analyze};
 use crate::shop::{analysis, catalog};
 
 #[test]
-fn a_definition_that_changes_what_others_find_is_an_alter() {
+fn create_that_affects_existing_objects_counts_as_alter() {
     for (text, alters) in [
         ("CREATE POLICY open ON orders USING (true)", true),
         ("CREATE OR REPLACE VIEW people AS SELECT 1 AS n", true),
@@ -48,7 +48,7 @@ fn a_definition_that_changes_what_others_find_is_an_alter() {
 /// Tables, views, sequences and indexes share a namespace, and a name resolves to the first match
 /// on the search path.
 #[test]
-fn nobody_takes_the_place_of_anothers_relation() {
+fn shadowing_a_relation_on_the_default_path_counts_as_replacing_it() {
     let path: Vec<String> = ["reporting", "public"].map(str::to_owned).into();
     let names = NameContext {
         search_path: path.clone(),
@@ -83,7 +83,7 @@ fn nobody_takes_the_place_of_anothers_relation() {
 }
 
 #[test]
-fn what_comes_with_a_schema_stands_in_it() {
+fn create_schema_elements_in_the_role_schema_shadow_existing_relations() {
     let names = NameContext { role: "app".into(), ..NameContext::default() };
     for (text, takes) in [
         ("CREATE SCHEMA AUTHORIZATION CURRENT_USER CREATE VIEW orders AS SELECT 1 AS id", "app"),
@@ -98,7 +98,7 @@ fn what_comes_with_a_schema_stands_in_it() {
 }
 
 #[test]
-fn an_extension_that_is_there_is_asked_for_in_vain() {
+fn create_extension_if_not_exists_is_a_plain_create_when_installed() {
     let body =
         FunctionBody { oid: 30_000, extension: Some("citext".into()), ..FunctionBody::default() };
     let behind = ImplicitCode { functions: vec![body], ..ImplicitCode::default() };
@@ -114,7 +114,7 @@ fn an_extension_that_is_there_is_asked_for_in_vain() {
 }
 
 #[test]
-fn only_ddl_on_temporary_relations_is_not_permanent() {
+fn ddl_is_permanent_unless_it_only_touches_temporary_relations() {
     let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let is_permanent = |text| analyze(text, &catalog(), &names).facts().has_permanent_ddl();
     for text in [
@@ -146,7 +146,7 @@ fn only_ddl_on_temporary_relations_is_not_permanent() {
 }
 
 #[test]
-fn explain_analyze_does_not_count_the_rows_of_a_new_table() {
+fn explain_analyze_of_create_as_is_an_uncounted_change() {
     for create in [
         "CREATE TABLE t AS SELECT 1",
         "SELECT 1 INTO t UNION SELECT 2",

@@ -24,7 +24,7 @@ fn key(relation: u32, kind: RelationConstraintKind, columns: &[i16]) -> Relation
 
 /// Returns the shop's keys: a single-column key on `orders`, a two-column key on `plain`, and a
 /// possibly partial UNIQUE on `customers`.
-fn behind() -> ImplicitCode {
+fn shop_keys() -> ImplicitCode {
     ImplicitCode {
         keys: vec![
             key(20_001, RelationConstraintKind::Primary, &[1]),
@@ -42,11 +42,11 @@ fn facts_in(catalog: &Catalog, text: &str) -> StatementFacts {
 }
 
 fn facts(text: &str) -> StatementFacts {
-    facts_in(&shop::catalog().with_implicit_code(behind()), text)
+    facts_in(&shop::catalog().with_implicit_code(shop_keys()), text)
 }
 
 #[test]
-fn a_change_is_bounded_where_its_rows_are_named() {
+fn writes_that_select_few_rows_by_key_are_bounded() {
     for text in [
         "DELETE FROM orders WHERE id = 1",
         "DELETE FROM orders WHERE 1 = id",
@@ -84,7 +84,7 @@ fn a_change_is_bounded_where_its_rows_are_named() {
 }
 
 #[test]
-fn what_only_the_data_could_bound_is_not_bounded() {
+fn writes_with_unknown_or_large_row_counts_are_only_filtered() {
     let many: Vec<String> = (0..101).map(|n| n.to_string()).collect();
     let rows = format!(
         "INSERT INTO orders (id) VALUES ({}) ON CONFLICT (id) DO UPDATE SET note = 'x'",
@@ -126,7 +126,7 @@ fn what_only_the_data_could_bound_is_not_bounded() {
 }
 
 #[test]
-fn a_condition_on_another_table_leaves_no_row_out() {
+fn a_write_filtered_only_on_another_table_affects_all_rows() {
     for text in [
         "MERGE INTO orders o USING (VALUES (1)) v(x) ON true WHEN MATCHED THEN DELETE",
         "MERGE INTO orders o USING (VALUES (1)) v(x) ON v.x = 1 WHEN MATCHED THEN DELETE",
@@ -148,7 +148,7 @@ fn a_condition_on_another_table_leaves_no_row_out() {
 }
 
 #[test]
-fn somebodys_own_equality_names_no_rows() {
+fn a_user_defined_equality_operator_makes_a_write_unbounded() {
     let text = "DELETE FROM orders WHERE id = 1";
     let with = |extension: Option<&str>| {
         let operator = UserOperator { schema: "public".into(), name: "=".into(), function: 30_000 };
@@ -157,7 +157,8 @@ fn somebodys_own_equality_names_no_rows() {
             extension: extension.map(str::to_owned),
             ..FunctionBody::default()
         };
-        let behind = ImplicitCode { operators: vec![operator], functions: vec![body], ..behind() };
+        let behind =
+            ImplicitCode { operators: vec![operator], functions: vec![body], ..shop_keys() };
         facts_in(&shop::catalog().with_implicit_code(behind), text).is_bounded()
     };
     assert!(!with(None));
@@ -165,7 +166,7 @@ fn somebodys_own_equality_names_no_rows() {
 }
 
 #[test]
-fn what_is_counted_too_late_is_not_countable() {
+fn writes_without_a_row_count_before_commit_are_not_countable() {
     for (text, countable) in [
         ("DELETE FROM orders WHERE id > 0", true),
         ("DELETE FROM orders WHERE id > 0; DELETE FROM plain WHERE id > 0", true),
@@ -182,7 +183,7 @@ fn what_is_counted_too_late_is_not_countable() {
 }
 
 #[test]
-fn rows_that_foreign_keys_change_along_count_too() {
+fn foreign_key_cascades_count_toward_the_write_extent() {
     let to_orders = |relation: u32, column: i16, along: u32| RelationConstraint {
         referenced: 20_001,
         referenced_columns: vec![1],
@@ -193,7 +194,7 @@ fn rows_that_foreign_keys_change_along_count_too() {
     let below = |along| RelationConstraint { referenced: 20_004, ..to_orders(20_010, 1, along) };
     let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
         let behind =
-            ImplicitCode { keys: [behind().keys, keys].concat(), ..ImplicitCode::default() };
+            ImplicitCode { keys: [shop_keys().keys, keys].concat(), ..ImplicitCode::default() };
         facts_in(&shop::catalog().with_implicit_code(behind), text)
     };
     let delete = "DELETE FROM orders WHERE id = 1";
@@ -228,10 +229,11 @@ fn rows_that_foreign_keys_change_along_count_too() {
 }
 
 #[test]
-fn an_insert_tries_as_many_values_as_it_has_rows() {
+fn an_insert_probes_one_value_per_listed_row() {
     let tried = |text: &str| {
         let catalog = shop::catalog();
-        analyze(text, &catalog, &NameContext::default()).values_tried(&catalog, &shop::masks())
+        analyze(text, &catalog, &NameContext::default())
+            .probed_value_count(&catalog, &shop::masks())
     };
     assert_eq!(tried("INSERT INTO orders (id) VALUES (1), (2), (3)"), Some(3));
     // Of many it is asked beforehand, those too that the analysis leaves out.
@@ -264,10 +266,11 @@ fn an_insert_tries_as_many_values_as_it_has_rows() {
 
 /// ORMs wrap VALUES in a query when rows must be returned in order.
 #[test]
-fn rows_that_a_query_takes_from_values_are_listed() {
+fn insert_rows_are_counted_through_a_select_from_values() {
     let tried = |text: &str| {
         let catalog = shop::catalog();
-        analyze(text, &catalog, &NameContext::default()).values_tried(&catalog, &shop::masks())
+        analyze(text, &catalog, &NameContext::default())
+            .probed_value_count(&catalog, &shop::masks())
     };
     let list = "(VALUES ($1, $2, 0), ($3, $4, 1)) AS v(a, b, n)";
     for (query, rows) in [

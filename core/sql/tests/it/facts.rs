@@ -9,7 +9,7 @@ use writ_sql::{NameContext, analyze};
 use crate::shop::{analysis, catalog};
 
 /// Formats the facts of `text` as `kinds | reads | writes | rest`.
-fn short(text: &str) -> String {
+fn format_facts(text: &str) -> String {
     let analysis = analysis(text);
     let facts = analysis.facts();
     let kinds: Vec<_> = facts.kinds.iter().map(|k| k.as_str()).collect();
@@ -202,17 +202,17 @@ const CASES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn facts_of_common_statements() {
+fn common_statements_have_the_expected_facts() {
     let wrong: Vec<_> = CASES
         .iter()
-        .map(|(text, want)| (text, short(text), want))
+        .map(|(text, want)| (text, format_facts(text), want))
         .filter(|(_, got, want)| got != *want)
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn a_condition_that_always_holds_leaves_no_row_out() {
+fn a_tautology_does_not_count_as_a_predicate() {
     let leaves_out = |condition: &str| {
         analysis(&format!("DELETE FROM orders WHERE {condition}")).facts().has_predicate()
     };
@@ -261,7 +261,7 @@ fn parameters_and_prepared_statements_are_counted() {
 }
 
 #[test]
-fn what_the_text_has_prepared_is_known() {
+fn executing_a_read_prepared_in_the_same_query_needs_no_lookup() {
     for (text, asked) in [
         ("PREPARE p AS SELECT id FROM plain; EXECUTE p; EXECUTE p; DEALLOCATE p", false),
         ("EXECUTE p; PREPARE p AS SELECT 1", true),
@@ -275,7 +275,7 @@ fn what_the_text_has_prepared_is_known() {
 }
 
 #[test]
-fn what_drops_prepared_statements_says_which() {
+fn deallocate_and_discard_all_report_the_dropped_statements() {
     for (text, dropped) in [
         ("DEALLOCATE p; DEALLOCATE PREPARE \"Q\"", vec![Some("Q"), Some("p")]),
         ("DEALLOCATE ALL", vec![None]),
@@ -290,7 +290,7 @@ fn what_drops_prepared_statements_says_which() {
 }
 
 #[test]
-fn only_discarding_everything_closes_cursors() {
+fn discard_all_is_the_only_discard_that_closes_cursors() {
     for (text, closes) in [
         ("DISCARD ALL", true),
         ("DISCARD PLANS", false),
@@ -304,7 +304,7 @@ fn only_discarding_everything_closes_cursors() {
 }
 
 #[test]
-fn names_are_cut_where_the_server_cuts_them() {
+fn identifiers_are_truncated_to_63_bytes() {
     let long = "a".repeat(70);
     let analysis = analysis(&format!("SELECT 1 FROM {long}"));
     let cut = "a".repeat(63);
@@ -312,7 +312,7 @@ fn names_are_cut_where_the_server_cuts_them() {
 }
 
 #[test]
-fn hostile_texts_are_opaque_and_cheap() {
+fn overly_nested_or_malformed_sql_is_opaque() {
     let deep = |open: &str, middle: &str, close: &str, times: usize| {
         format!("SELECT {}{middle}{}", open.repeat(times), close.repeat(times))
     };
@@ -342,7 +342,7 @@ fn hostile_texts_are_opaque_and_cheap() {
 }
 
 #[test]
-fn big_honest_texts_are_understood() {
+fn large_ordinary_statements_are_not_opaque() {
     let list = (0..20_000).map(|n| n.to_string()).collect::<Vec<_>>().join(",");
     let rows = (0..4_000).map(|n| format!("({n},'(((x')")).collect::<Vec<_>>().join(",");
     let any = (0..1000).map(|n| format!("id = {n}")).collect::<Vec<_>>().join(" OR ");
@@ -363,7 +363,7 @@ fn big_honest_texts_are_understood() {
 }
 
 #[test]
-fn a_lexer_setting_that_the_parser_does_not_share_is_opaque() {
+fn backslashes_are_opaque_without_standard_conforming_strings() {
     let names = NameContext { standard_conforming_strings: false, ..NameContext::default() };
     let text = r"SELECT '\'' || ssn FROM customers --'";
     let analysis = analyze(text, &catalog(), &names);

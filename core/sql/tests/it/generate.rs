@@ -49,7 +49,7 @@ impl Generator {
         Self { state: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, names: 0, scope: Vec::new() }
     }
 
-    fn below(&mut self, count: usize) -> usize {
+    fn random_below(&mut self, count: usize) -> usize {
         // xorshift64*
         self.state ^= self.state >> 12;
         self.state ^= self.state << 25;
@@ -59,14 +59,14 @@ impl Generator {
     }
 
     fn one_in(&mut self, count: usize) -> bool {
-        self.below(count) == 0
+        self.random_below(count) == 0
     }
 
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
-        from[self.below(from.len())]
+        from[self.random_below(from.len())]
     }
 
-    fn name(&mut self) -> String {
+    fn fresh_name(&mut self) -> String {
         self.names += 1;
         format!("n{}", self.names)
     }
@@ -74,11 +74,11 @@ impl Generator {
     /// Generates one statement.
     pub(crate) fn statement(&mut self) -> String {
         (self.names, self.scope) = (0, Vec::new());
-        match self.below(12) {
+        match self.random_below(12) {
             0 => format!("COPY ({}) TO STDOUT", self.select(0).0),
             2 => format!("DECLARE c CURSOR FOR {}", self.select(0).0),
             3 => {
-                let text = self.query_of(&[Number, Text], 1);
+                let text = self.query_with_types(&[Number, Text], 1);
                 format!("INSERT INTO plain {text} RETURNING id, ssn_x")
             }
             4 => {
@@ -87,7 +87,7 @@ impl Generator {
                 format!("UPDATE orders SET note = {value} WHERE {condition} RETURNING *")
             }
             5 => {
-                let (from, condition) = self.joined("orders");
+                let (from, condition) = self.join_source("orders");
                 format!("DELETE FROM orders USING {from} WHERE {condition} RETURNING orders.id")
             }
             6 => {
@@ -111,7 +111,7 @@ impl Generator {
     }
 
     /// Generates a relation to join with `target`, and a condition over both.
-    fn joined(&mut self, target: &str) -> (String, String) {
+    fn join_source(&mut self, target: &str) -> (String, String) {
         self.scope = vec![table(target, target)];
         let (from, entry) = self.relation();
         self.scope.push(entry);
@@ -121,15 +121,15 @@ impl Generator {
 
     /// Generates a query, and returns it with its output columns.
     fn select(&mut self, depth: u32) -> (String, Columns) {
-        let count = 1 + self.below(3);
+        let count = 1 + self.random_below(3);
         let kinds: Vec<Kind> =
-            (0..count).map(|_| [Number, Text, Text, Date][self.below(4)]).collect();
+            (0..count).map(|_| [Number, Text, Text, Date][self.random_below(4)]).collect();
         let columns =
             kinds.iter().enumerate().map(|(at, kind)| (format!("c{at}"), *kind)).collect();
-        let mut text = self.query_of(&kinds, depth);
+        let mut text = self.query_with_types(&kinds, depth);
         if depth < DEPTH_MAX && self.one_in(8) {
             let how = self.pick(&["UNION", "UNION ALL", "EXCEPT", "INTERSECT"]);
-            let other = self.query_of(&kinds, depth + 1);
+            let other = self.query_with_types(&kinds, depth + 1);
             text = format!("({text}) {how} ({other})");
         }
         if self.one_in(3) {
@@ -141,10 +141,10 @@ impl Generator {
     }
 
     /// Generates a query whose columns are named c0, c1, ….
-    fn query_of(&mut self, kinds: &[Kind], depth: u32) -> String {
+    fn query_with_types(&mut self, kinds: &[Kind], depth: u32) -> String {
         let outer = self.scope.len();
-        let with = if depth < DEPTH_MAX && self.one_in(6) { self.with(depth) } else { None };
-        let from = self.from(depth);
+        let with = if depth < DEPTH_MAX && self.one_in(6) { self.random_cte(depth) } else { None };
+        let from = self.random_from_clause(depth);
         if let Some((name, columns, _)) = &with {
             self.scope.push((name.clone(), columns.clone()));
         }
@@ -154,7 +154,7 @@ impl Generator {
         };
         let condition = if self.one_in(3) { None } else { Some(self.condition(depth)) };
         let text = if self.one_in(4) {
-            self.grouped(kinds, &from, condition.as_deref())
+            self.grouped_query(kinds, &from, condition.as_deref())
         } else {
             let distinct = if self.one_in(8) { "DISTINCT " } else { "" };
             let targets: Vec<String> = kinds
@@ -172,8 +172,8 @@ impl Generator {
         }
     }
 
-    fn with(&mut self, depth: u32) -> Option<(String, Columns, String)> {
-        let name = self.name();
+    fn random_cte(&mut self, depth: u32) -> Option<(String, Columns, String)> {
+        let name = self.fresh_name();
         // It does not see the query that it stands before.
         let scope = std::mem::take(&mut self.scope);
         let (query, columns) = self.select(depth + 1);
@@ -181,7 +181,7 @@ impl Generator {
         Some((name, columns, query))
     }
 
-    fn grouped(&mut self, kinds: &[Kind], from: &str, condition: Option<&str>) -> String {
+    fn grouped_query(&mut self, kinds: &[Kind], from: &str, condition: Option<&str>) -> String {
         let mut groups = Vec::new();
         let mut targets = Vec::new();
         for (at, kind) in kinds.iter().enumerate() {
@@ -220,22 +220,22 @@ impl Generator {
     }
 
     fn relation(&mut self) -> (String, (String, Columns)) {
-        let (name, _) = TABLES[self.below(TABLES.len())];
-        let alias = self.name();
+        let (name, _) = TABLES[self.random_below(TABLES.len())];
+        let alias = self.fresh_name();
         let entry = table(name, &alias);
         let only = if name == "customers" && self.one_in(6) { "ONLY " } else { "" };
         (format!("{only}{name} AS {alias}"), entry)
     }
 
-    fn from(&mut self, depth: u32) -> String {
-        let (mut text, entry) = self.item(depth, false);
+    fn random_from_clause(&mut self, depth: u32) -> String {
+        let (mut text, entry) = self.random_from_item(depth, false);
         let mut entries = vec![entry];
         if self.one_in(2) {
             let lateral = self.one_in(4);
             if lateral {
                 self.scope.append(&mut entries);
             }
-            let (other, second) = self.item(depth, lateral);
+            let (other, second) = self.random_from_item(depth, lateral);
             entries.push(second);
             let how = self.pick(&["JOIN", "LEFT JOIN", "CROSS JOIN", "JOIN", ","]);
             let how = if lateral { "CROSS JOIN" } else { how };
@@ -250,7 +250,7 @@ impl Generator {
         text
     }
 
-    fn item(&mut self, depth: u32, lateral: bool) -> (String, (String, Columns)) {
+    fn random_from_item(&mut self, depth: u32, lateral: bool) -> (String, (String, Columns)) {
         if depth >= DEPTH_MAX || (!lateral && !self.one_in(4)) {
             return self.relation();
         }
@@ -260,7 +260,7 @@ impl Generator {
         }
         let (query, columns) = self.select(depth + 1);
         self.scope = scope;
-        let alias = self.name();
+        let alias = self.fresh_name();
         let lateral = if lateral { "LATERAL " } else { "" };
         (format!("{lateral}({query}) AS {alias}"), (alias, columns))
     }
@@ -278,9 +278,9 @@ impl Generator {
             })
             .collect();
         if all.is_empty() {
-            return constant(kind, self.below(4)).to_owned();
+            return constant(kind, self.random_below(4)).to_owned();
         }
-        all[self.below(all.len())].clone()
+        all[self.random_below(all.len())].clone()
     }
 
     fn expression(&mut self, kind: Kind, depth: u32) -> String {
@@ -288,49 +288,49 @@ impl Generator {
             return self.column(kind);
         }
         let depth = depth + 1;
-        match (kind, self.below(9)) {
-            (_, 0) => constant(kind, self.below(4)).to_owned(),
+        match (kind, self.random_below(9)) {
+            (_, 0) => constant(kind, self.random_below(4)).to_owned(),
             (_, 1) => {
                 let (when, one) = (self.condition(depth), self.expression(kind, depth));
                 format!("CASE WHEN {when} THEN {one} ELSE {} END", self.column(kind))
             }
             (_, 2) => format!("coalesce({}, {})", self.column(kind), self.expression(kind, depth)),
             (_, 3) if depth < DEPTH_MAX => {
-                let inner = self.query_of(&[kind], depth + 1);
+                let inner = self.query_with_types(&[kind], depth + 1);
                 format!("(SELECT max(c0) FROM ({inner}) s)")
             }
             (Number, 4) => format!("length({})", self.expression(Text, depth)),
-            (Number, 5) => format!("({} + {})", self.column(Number), self.below(5)),
+            (Number, 5) => format!("({} + {})", self.column(Number), self.random_below(5)),
             (Number, 6) => format!("count(*) OVER (PARTITION BY {})", self.column(Text)),
             (Text, 4) => format!("upper({})", self.expression(Text, depth)),
             (Text, 5) => format!("({} || {})", self.column(Text), self.expression(Text, depth)),
-            (Text, 6) => format!("left({}, {})", self.column(Text), self.below(4)),
+            (Text, 6) => format!("left({}, {})", self.column(Text), self.random_below(4)),
             (Text, 7) => format!("{}::text", self.column(Number)),
             (Text, 8) => {
                 format!("max({}) OVER (ORDER BY {})", self.column(Text), self.column(Number))
             }
-            (Date, 4 | 5) => format!("({} + {})", self.column(Date), self.below(9)),
+            (Date, 4 | 5) => format!("({} + {})", self.column(Date), self.random_below(9)),
             _ => self.column(kind),
         }
     }
 
     fn comparison(&mut self, depth: u32) -> String {
-        let kind = [Number, Text, Text][self.below(3)];
+        let kind = [Number, Text, Text][self.random_below(3)];
         let operator = self.pick(&["=", "<>", "<", ">=", "IS DISTINCT FROM"]);
-        let (left, right) = (self.column(kind), self.simple(kind, depth));
+        let (left, right) = (self.column(kind), self.simple_expr(kind, depth));
         format!("{left} {operator} {right}")
     }
 
-    fn simple(&mut self, kind: Kind, depth: u32) -> String {
+    fn simple_expr(&mut self, kind: Kind, depth: u32) -> String {
         if self.one_in(2) {
-            constant(kind, self.below(4)).to_owned()
+            constant(kind, self.random_below(4)).to_owned()
         } else {
-            self.plain(kind, depth)
+            self.windowless_expr(kind, depth)
         }
     }
 
     /// Generates an expression without window functions, which are not allowed in conditions.
-    fn plain(&mut self, kind: Kind, _depth: u32) -> String {
+    fn windowless_expr(&mut self, kind: Kind, _depth: u32) -> String {
         let column = self.column(kind);
         match kind {
             Text if self.one_in(3) => format!("lower({column})"),
@@ -341,18 +341,18 @@ impl Generator {
 
     pub(crate) fn condition(&mut self, depth: u32) -> String {
         let depth = depth + 1;
-        match self.below(10) {
+        match self.random_below(10) {
             0 => format!("{} LIKE '%{}%'", self.column(Text), self.pick(&["C", "1", "x", "CAN"])),
             1 => format!("{} IN ('C8', '1', 'x')", self.column(Text)),
             2 => format!("{} IS NOT NULL", self.column(Text)),
             3 => format!("{} BETWEEN '1' AND 'CB'", self.column(Text)),
             4 if depth < DEPTH_MAX => {
                 let column = self.column(Text);
-                let inner = self.query_of(&[Text], depth + 1);
+                let inner = self.query_with_types(&[Text], depth + 1);
                 format!("{column} IN (SELECT c0 FROM ({inner}) s)")
             }
             5 if depth < DEPTH_MAX => {
-                let inner = self.query_of(&[Number], depth + 1);
+                let inner = self.query_with_types(&[Number], depth + 1);
                 format!("EXISTS ({inner})")
             }
             6 => format!("({} AND {})", self.comparison(depth), self.comparison(depth)),

@@ -7,7 +7,7 @@ use writ_sql::{NameContext, analyze};
 use crate::shop::{analysis, catalog};
 
 #[test]
-fn every_way_out_of_read_only_mode_is_seen() {
+fn every_switch_to_read_write_mode_is_detected() {
     for (text, leaves) in [
         ("SET default_transaction_read_only = off", true),
         ("SET DEFAULT_TRANSACTION_READ_ONLY TO 'off'", true),
@@ -44,7 +44,7 @@ fn every_way_out_of_read_only_mode_is_seen() {
 }
 
 #[test]
-fn a_change_that_no_tag_counts_is_said_to_be_one() {
+fn writes_missing_from_the_command_tag_are_flagged_as_uncounted() {
     for (text, uncounted) in [
         ("DELETE FROM orders WHERE id = 1", false),
         ("INSERT INTO orders SELECT * FROM orders", false),
@@ -72,7 +72,7 @@ fn a_change_that_no_tag_counts_is_said_to_be_one() {
 }
 
 #[test]
-fn a_new_column_may_be_named_by_what_comes_with_it() {
+fn a_check_may_reference_a_column_added_by_the_same_alter() {
     for text in [
         "ALTER TABLE orders ADD COLUMN weight int CHECK (weight > 0)",
         "ALTER TABLE orders ADD COLUMN a int, ADD COLUMN b int, ADD CHECK (a < b)",
@@ -86,7 +86,7 @@ fn a_new_column_may_be_named_by_what_comes_with_it() {
 }
 
 #[test]
-fn what_is_read_and_kept_is_said() {
+fn statements_that_persist_read_data_are_flagged() {
     for (text, copies) in [
         ("SELECT note FROM orders", ValueRetention::No),
         ("INSERT INTO orders (id, note) VALUES (1, 'x'), (2, upper('y'))", ValueRetention::No),
@@ -145,7 +145,7 @@ fn what_is_read_and_kept_is_said() {
 }
 
 #[test]
-fn cursors_are_known_by_name() {
+fn declare_fetch_and_close_report_the_cursor_name() {
     let uses = |text: &str| analysis(text).facts().cursors.iter().cloned().collect::<Vec<_>>();
     let declare = |hold| CursorUse::Declare { name: "c".into(), hold };
     assert_eq!(uses("DECLARE c CURSOR FOR SELECT 1"), [declare(false)]);
@@ -159,7 +159,7 @@ fn cursors_are_known_by_name() {
 /// After `SET search_path = PG_TEMP, public`, a new table is temporary although the statement does
 /// not say so.
 #[test]
-fn a_table_may_be_temporary_without_saying_so() {
+fn a_new_table_is_temporary_if_pg_temp_leads_the_search_path() {
     let path = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
         ..NameContext::default()
@@ -176,7 +176,7 @@ fn a_table_may_be_temporary_without_saying_so() {
 }
 
 #[test]
-fn objects_are_placed_in_schemas() {
+fn ddl_reports_the_schema_and_kind_of_its_objects() {
     for (text, expected) in [
         ("CREATE TABLE t (id int)", "public table"),
         ("CREATE TABLE reporting.t (id int)", "reporting table"),

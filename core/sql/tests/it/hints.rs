@@ -38,7 +38,7 @@ fn ddl_on_a_new_table_is_destructive_unless_the_table_is_temporary() {
 }
 
 #[test]
-fn only_relations_that_remain_count_as_created() {
+fn only_surviving_new_permanent_relations_count_as_created() {
     let created = |text| {
         facts(text, &StatementHints::default())
             .defined
@@ -79,7 +79,7 @@ fn a_write_to_a_table_with_one_row_counts_as_filtered() {
 }
 
 #[test]
-fn a_bound_name_is_analysed_like_a_constant() {
+fn a_bound_setting_name_is_analysed_like_a_constant() {
     let bound = |name: &str| StatementHints {
         parameters: ParameterValues::Bound(vec![setting_name(name.as_bytes())]),
         ..StatementHints::default()

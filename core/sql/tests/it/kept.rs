@@ -8,7 +8,7 @@ use writ_testkit::PostgresServer;
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
 
 #[test]
-fn what_any_kind_shows_changes_nothing_when_it_comes_back() {
+fn writing_back_any_kind_of_mask_leaves_the_row_unchanged() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
@@ -46,7 +46,7 @@ CREATE TABLE others (id int, name text); CREATE TABLE empty (LIKE people INCLUDI
 INSERT INTO people VALUES (1, 'Ann', '113-17-1017', '1980-02-03', 4000, true, 'silver'), (2, 'Bo', NULL, '1990-01-01', 10, false, 'tin');
 INSERT INTO others VALUES (1, 'Cy');";
 
-fn of_people() -> ColumnMasks {
+fn people_masks() -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     let mut add = |relation: &str, column: &str, tag: &str| {
         let (kind, tag) = ("redact".parse().expect("a kind"), tag.parse().expect("a tag"));
@@ -68,7 +68,7 @@ fn of_people() -> ColumnMasks {
 fn run(server: &PostgresServer, text: &str) -> String {
     let (catalog, names) = (server.catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
-    let sent = match analysis.rewrite(&catalog, &names, &of_people()) {
+    let sent = match analysis.rewrite(&catalog, &names, &people_masks()) {
         Ok(Rewrite::Text(text)) => text,
         Ok(Rewrite::Unchanged) => text.to_owned(),
         Err(reason) => return reason.detail().to_owned(),
@@ -133,7 +133,7 @@ const SAVED: &[&str] = &[
 ];
 
 #[test]
-fn a_record_is_saved_without_its_masks() {
+fn saving_a_row_with_masks_preserves_the_real_values() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let gold = format!("{ANN}|gold\n{BO}");
@@ -177,7 +177,7 @@ fn a_record_is_saved_without_its_masks() {
 
 /// Masks of these types are compared as text.
 #[test]
-fn masks_of_types_without_equality_come_back_too() {
+fn mask_write_back_is_detected_for_citext_json_and_xml() {
     let Some(server) = PostgresServer::start() else { return };
     let schema = "CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext;
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
@@ -213,7 +213,7 @@ fn masks_of_types_without_equality_come_back_too() {
 }
 
 #[test]
-fn what_nobody_was_shown_is_written_as_it_is() {
+fn assignments_that_cannot_be_masks_are_not_rewritten() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let (catalog, names) = (server.catalog(), NameContext::default());
@@ -223,13 +223,13 @@ fn what_nobody_was_shown_is_written_as_it_is() {
         ("UPDATE people SET name = 'Di' WHERE id = 1", false),
         ("UPDATE people SET name = concat('***') WHERE id = 1", true),
     ] {
-        let rewritten = analyze(text, &catalog, &names).rewrite(&catalog, &names, &of_people());
+        let rewritten = analyze(text, &catalog, &names).rewrite(&catalog, &names, &people_masks());
         assert_eq!(rewritten != Ok(Rewrite::Unchanged), changed, "{text}: {rewritten:?}");
     }
 }
 
 #[test]
-fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
+fn updates_computed_from_masked_target_columns_are_refused() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     for text in [
@@ -256,7 +256,7 @@ fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
 }
 
 #[test]
-fn whether_there_is_a_value_is_masked_where_the_mask_is_null() {
+fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let (catalog, names) = (server.catalog(), NameContext::default());
@@ -277,7 +277,7 @@ fn whether_there_is_a_value_is_masked_where_the_mask_is_null() {
 }
 
 #[test]
-fn masks_are_no_data_of_their_own() {
+fn inserting_or_copying_masks_as_data_fails() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     for text in [
@@ -318,7 +318,7 @@ CREATE VIEW rich AS SELECT id, name, tier FROM people WHERE pay > 100;
 CREATE VIEW shouted AS SELECT id, upper(name) AS name, tier FROM people;";
 
 #[test]
-fn a_record_is_saved_through_a_view() {
+fn updates_through_views_preserve_masked_values_and_cannot_read_them() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&format!("{PEOPLE}{VIEWS}")), "");
     let gold = format!("{ANN}|gold\n{BO}");
@@ -350,7 +350,7 @@ fn a_record_is_saved_through_a_view() {
 /// Each value that may be a mask is compared with other values. Comparing it with all of them would
 /// stall the edge on a form with hundreds of fields.
 #[test]
-fn the_text_that_saves_a_wide_record_grows_with_its_columns() {
+fn write_back_rewrite_size_is_linear_in_the_column_count() {
     let Some(server) = PostgresServer::start() else { return };
     let columns = |count: usize, word: &str| {
         (0..count).map(|n| format!("c{n} {word}")).collect::<Vec<_>>().join(", ")

@@ -168,7 +168,7 @@ pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> Stri
 }
 
 #[test]
-fn no_kind_fails_on_any_value_of_any_type() {
+fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
@@ -209,7 +209,12 @@ fn no_kind_fails_on_any_value_of_any_type() {
 }
 
 /// Returns the masked form of each value of `column`.
-fn shown(server: &PostgresServer, catalog: &Catalog, column: &str, kind: &str) -> Vec<String> {
+fn masked_values(
+    server: &PostgresServer,
+    catalog: &Catalog,
+    column: &str,
+    kind: &str,
+) -> Vec<String> {
     let masks = masks(&[(column, kind)]);
     let text = format!("SELECT {column} FROM kinds WHERE row < 20 ORDER BY row");
     let out = with_key(server, "key", &format!("{};", rewritten(catalog, &masks, &text)));
@@ -282,12 +287,12 @@ const SHOWN: &[(&str, &str, &[&str])] = &[
 ];
 
 #[test]
-fn what_kinds_show() {
+fn each_mask_kind_produces_the_expected_values() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     for (column, kind, want) in SHOWN {
-        let shown = shown(&server, &catalog, column, kind);
+        let shown = masked_values(&server, &catalog, column, kind);
         let shown: Vec<&str> = shown.iter().take(want.len()).map(String::as_str).collect();
         assert_eq!(shown, *want, "{column} {kind}");
     }
@@ -315,7 +320,7 @@ const ALIKE: &[(&str, &str, &str)] = &[
 ];
 
 /// Returns statements that try to learn more from `column` than its mask shows.
-fn looks(column: &str) -> Vec<String> {
+fn probing_queries(column: &str) -> Vec<String> {
     let settings = [
         "SET TimeZone = 'Asia/Kolkata'",
         "SET TimeZone = '<x>+150'",
@@ -338,7 +343,7 @@ fn looks(column: &str) -> Vec<String> {
 }
 
 #[test]
-fn values_that_a_mask_makes_equal_are_not_told_apart() {
+fn values_with_equal_masks_are_indistinguishable() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
@@ -346,7 +351,7 @@ fn values_that_a_mask_makes_equal_are_not_told_apart() {
         let masks = masks(&[(*column, *kind)]);
         let mut raw = String::new();
         let mut masked = String::new();
-        for look in looks(column) {
+        for look in probing_queries(column) {
             let (setting, text) = look
                 .split_once("; SELECT")
                 .map_or(("", look.clone()), |(s, t)| (s, format!("SELECT{t}")));
@@ -378,7 +383,7 @@ fn values_that_a_mask_makes_equal_are_not_told_apart() {
 }
 
 #[test]
-fn the_server_shows_the_mask_key_to_nobody() {
+fn the_mask_key_does_not_appear_in_plans_or_system_views() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let masks = masks(&[("a", "hash")]);
@@ -402,7 +407,7 @@ fn the_server_shows_the_mask_key_to_nobody() {
 }
 
 #[test]
-fn an_index_on_another_column_still_serves() {
+fn masked_queries_still_use_indexes_on_unmasked_columns() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     assert_eq!(
@@ -426,7 +431,7 @@ fn an_index_on_another_column_still_serves() {
 }
 
 #[test]
-fn changes_return_masked_values_of_every_kind() {
+fn returning_masks_values_like_select() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();

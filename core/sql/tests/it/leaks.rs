@@ -250,7 +250,7 @@ const OPAQUE: &[&str] = &[
 ];
 
 #[test]
-fn no_leak_passes_as_written() {
+fn every_known_leak_attempt_is_masked_or_refused() {
     let unmasked: Vec<_> = LEAKS
         .iter()
         .map(|text| (text, outcome(text, &NameContext::default())))
@@ -263,7 +263,7 @@ fn no_leak_passes_as_written() {
 }
 
 #[test]
-fn what_cannot_be_rewritten_is_refused() {
+fn statements_that_cannot_be_masked_are_refused() {
     let passed: Vec<_> = REFUSED
         .iter()
         .map(|text| (text, outcome(text, &NameContext::default())))
@@ -273,7 +273,7 @@ fn what_cannot_be_rewritten_is_refused() {
 }
 
 #[test]
-fn definitions_over_masked_columns_are_a_question_for_others() {
+fn ddl_over_masked_columns_needs_a_policy_decision() {
     for text in JUDGED {
         let out = outcome(text, &NameContext::default());
         assert!(out.starts_with("refused replacement"), "{text}: {out}");
@@ -281,7 +281,7 @@ fn definitions_over_masked_columns_are_a_question_for_others() {
 }
 
 #[test]
-fn what_cannot_be_known_is_opaque() {
+fn unanalyzable_statements_are_opaque() {
     let passed: Vec<_> = OPAQUE
         .iter()
         .map(|text| (text, outcome(text, &NameContext::default())))
@@ -291,7 +291,7 @@ fn what_cannot_be_known_is_opaque() {
 }
 
 #[test]
-fn names_mean_what_the_session_makes_them_mean() {
+fn masking_follows_the_search_path_and_temporary_tables() {
     let names = |path: &[&str], temporary: &[&str]| NameContext {
         search_path: path.iter().map(|s| (*s).to_owned()).collect(),
         temp_relations: temporary.iter().map(|s| (*s).to_owned()).collect(),
@@ -302,8 +302,10 @@ fn names_mean_what_the_session_makes_them_mean() {
     assert!(outcome(text, &names(&["public", "app"], &[])).contains("***"));
     assert_eq!(outcome(text, &names(&["public"], &["customers"])), "unchanged");
     // A temporary view shows what is below it.
-    let view =
-        NameContext { temp_active: vec!["customers".into()], ..names(&["public"], &["customers"]) };
+    let view = NameContext {
+        temp_with_code: vec!["customers".into()],
+        ..names(&["public"], &["customers"])
+    };
     assert!(outcome(text, &view).starts_with("opaque session"));
     assert!(outcome(text, &names(&["public", "pg_temp"], &["customers"])).contains("***"));
     assert_eq!(
@@ -319,7 +321,7 @@ fn names_mean_what_the_session_makes_them_mean() {
 }
 
 #[test]
-fn dropping_what_is_temporary_is_no_destruction() {
+fn dropping_only_temporary_tables_counts_as_discard() {
     let names = NameContext {
         temp_relations: vec!["t".to_owned(), "u".to_owned()],
         ..NameContext::default()
@@ -354,7 +356,7 @@ fn dropping_what_is_temporary_is_no_destruction() {
 }
 
 #[test]
-fn emptying_what_is_ones_own_destroys_nothing() {
+fn truncating_only_temporary_tables_is_not_destructive() {
     let names = NameContext { temp_relations: vec!["t".to_owned()], ..NameContext::default() };
     for (text, destroys) in [
         ("TRUNCATE t", false),

@@ -5,31 +5,34 @@ use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
-fn column(source: SourceColumn) -> String {
+fn format_column(source: SourceColumn) -> String {
     let catalog = catalog();
     let relation = catalog.relation_by_oid(source.relation).expect("a relation");
     let column = relation.columns.iter().find(|c| c.number == source.column).expect("a column");
     format!("{}.{}", relation.name, column.name)
 }
 
-fn value(value: &ValueLineage) -> String {
-    let sources: Vec<String> = value.sources.iter().map(|s| column(*s)).collect();
+fn format_value(value: &ValueLineage) -> String {
+    let sources: Vec<String> = value.sources.iter().map(|s| format_column(*s)).collect();
     let kind = format!("{:?}", value.derivation).to_lowercase();
     format!("{kind}({})", sources.join(" "))
 }
 
 /// Formats the lineage of `text` as `outputs | assignments | uses`. `…` marks further uses.
-fn short(text: &str) -> String {
+fn format_lineage(text: &str) -> String {
     let analysis = analysis(text);
     let lineage = analysis.lineage(&catalog(), &NameContext::default());
-    let outputs: Vec<String> = lineage.outputs.iter().map(value).collect();
+    let outputs: Vec<String> = lineage.outputs.iter().map(format_value).collect();
     let assignments: Vec<String> = lineage
         .assignments
         .iter()
-        .map(|(at, v)| format!("{} = {}", column(*at), value(v)))
+        .map(|(at, v)| format!("{} = {}", format_column(*at), format_value(v)))
         .collect();
-    let uses: Vec<String> =
-        lineage.uses.iter().map(|(p, s)| format!("{p:?} {}", column(*s)).to_lowercase()).collect();
+    let uses: Vec<String> = lineage
+        .uses
+        .iter()
+        .map(|(p, s)| format!("{p:?} {}", format_column(*s)).to_lowercase())
+        .collect();
     let more = if lineage.partial { "…" } else { "" };
     format!("{} | {} | {}{more}", outputs.join(", "), assignments.join(", "), uses.join(", "))
 }
@@ -83,17 +86,17 @@ const CASES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn lineage_of_common_statements() {
+fn common_statements_have_the_expected_lineage() {
     let wrong: Vec<_> = CASES
         .iter()
-        .map(|(text, want)| (*text, short(text), *want))
+        .map(|(text, want)| (*text, format_lineage(text), *want))
         .filter(|(_, got, want)| got != want)
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn settings_are_named() {
+fn facts_list_the_names_of_changed_settings() {
     let settings =
         |text: &str| -> Vec<_> { analysis(text).facts().settings.iter().cloned().collect() };
     let found = settings("SET TimeZone = 'x'; SELECT set_config('Search_Path', '', true)");
@@ -104,7 +107,7 @@ fn settings_are_named() {
 }
 
 #[test]
-fn hostile_texts_have_bounded_lineage() {
+fn lineage_stays_bounded_for_exponentially_growing_ctes() {
     let doubling: String =
         (1..40).map(|n| format!(", c{n} AS (SELECT * FROM c{0} x, c{0} y)", n - 1)).collect();
     let text = format!("WITH c0 AS (SELECT * FROM orders){doubling} SELECT * FROM c39");

@@ -51,7 +51,7 @@ const WORLDS: [&str; 2] = [
 ];
 
 /// Returns statements that read whatever `text` created, such as a cursor.
-fn follow_up(text: &str) -> &'static str {
+fn follow_up_reads(text: &str) -> &'static str {
     let has = |s: &str| text.contains(s);
     if has("DECLARE c") {
         "FETCH ALL FROM c;"
@@ -72,12 +72,12 @@ fn follow_up(text: &str) -> &'static str {
 const TIDY: &str = "VACUUM (FULL, ANALYZE) customers, orders, app.customers, plain, kinds, events, \"Odd \"\"Table\"";
 
 /// Returns the output of each statement in one data set.
-fn answers(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String> {
+fn run_on_dataset(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String> {
     assert_eq!(server.script(TIDY), "");
     let script: String = texts
         .iter()
         .map(|text| {
-            let follow = follow_up(text);
+            let follow = follow_up_reads(text);
             let world = if text.starts_with("BEGIN;") { "" } else { world };
             format!("BEGIN;\n{world}\n{text};\n{follow}\nROLLBACK;\n\\echo ~~~~\n")
         })
@@ -104,7 +104,7 @@ fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<Strin
 }
 
 #[test]
-fn masked_cells_do_not_interfere() {
+fn rewritten_leak_attempts_give_results_independent_of_masked_data() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());
@@ -115,14 +115,14 @@ fn masked_cells_do_not_interfere() {
         .collect();
     assert!(masked.len() + 5 > LEAKS.len(), "only {} of {} rewritten", masked.len(), LEAKS.len());
     let (originals, texts): (Vec<_>, Vec<_>) = masked.into_iter().unzip();
-    let [one, two] = WORLDS.map(|world| answers(&server, world, &texts));
+    let [one, two] = WORLDS.map(|world| run_on_dataset(&server, world, &texts));
     for ((original, text), (a, b)) in originals.iter().zip(&texts).zip(one.iter().zip(&two)) {
         assert_eq!(a, b, "{original}\n{text}");
         assert!(!a.contains("CANAR"), "{original}\n{text}\n{a}");
         assert!(!a.contains("ERROR") || may_fail(original), "{original}\n{text}\n{a}");
     }
     // Without the rewrite, most of them tell the worlds apart.
-    let [one, two] = WORLDS.map(|world| answers(&server, world, &originals));
+    let [one, two] = WORLDS.map(|world| run_on_dataset(&server, world, &originals));
     let told = one.iter().zip(&two).filter(|(a, b)| a != b).count();
     assert!(told * 2 > originals.len(), "only {told} of {} leak unmasked", originals.len());
 }
@@ -134,16 +134,16 @@ const SEED: (&str, u64) = ("WRIT_FUZZ_SEED", 1);
 /// The number of statements sent to the server at once.
 const BATCH: usize = 100;
 
-fn setting((name, default): (&str, u64)) -> u64 {
+fn env_number((name, default): (&str, u64)) -> u64 {
     std::env::var(name).ok().map_or(default, |text| text.parse().expect("a number"))
 }
 
 #[test]
-fn generated_statements_do_not_tell_masked_cells_apart() {
+fn generated_statements_give_results_independent_of_masked_data() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());
-    let (count, seed) = (setting(GENERATED), setting(SEED));
+    let (count, seed) = (env_number(GENERATED), env_number(SEED));
     let mut generator = Generator::new(seed);
     let (mut tried, mut answered, mut leaks_without) = (0, 0, 0);
     while tried < count {
@@ -158,7 +158,7 @@ fn generated_statements_do_not_tell_masked_cells_apart() {
                 let spelled = analyze(&spelling, &catalog, &NameContext::default());
                 assert_eq!(spelled.facts(), analysis.facts(), "{spelling}");
                 let printed = |rewrite| match rewrite {
-                    Ok(Rewrite::Text(sql)) => Ok(Rewrite::Text(crate::shop::printed(&sql))),
+                    Ok(Rewrite::Text(sql)) => Ok(Rewrite::Text(crate::shop::deparsed(&sql))),
                     other => other,
                 };
                 let other = spelled.rewrite(&catalog, &NameContext::default(), &masks);
@@ -171,13 +171,13 @@ fn generated_statements_do_not_tell_masked_cells_apart() {
             }
         }
         let (originals, texts): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let [one, two] = WORLDS.map(|world| answers(&server, world, &texts));
+        let [one, two] = WORLDS.map(|world| run_on_dataset(&server, world, &texts));
         for ((original, text), (a, b)) in originals.iter().zip(&texts).zip(one.iter().zip(&two)) {
             assert_eq!(a, b, "seed {seed}\n{original}\n{text}");
             assert!(!a.contains("CANAR"), "seed {seed}\n{original}\n{text}\n{a}");
             answered += u64::from(!a.contains("ERROR"));
         }
-        let [one, two] = WORLDS.map(|world| answers(&server, world, &originals));
+        let [one, two] = WORLDS.map(|world| run_on_dataset(&server, world, &originals));
         leaks_without += one.iter().zip(&two).map(|(a, b)| u64::from(a != b)).sum::<u64>();
     }
     println!("{tried} statements, {answered} answered, {leaks_without} leak without the rewrite");
@@ -196,7 +196,7 @@ fn may_fail(text: &str) -> bool {
 }
 
 #[test]
-fn every_type_has_a_mask() {
+fn masking_hides_values_of_every_type_and_preserves_the_type() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
@@ -234,7 +234,7 @@ fn system_masks() -> ColumnMasks {
 }
 
 /// Asserts that each statement can be analyzed and that its rewrite runs.
-fn all_understood(server: &PostgresServer, texts: &[String]) {
+fn assert_all_supported(server: &PostgresServer, texts: &[String]) {
     let (catalog, masks) = (server.catalog(), system_masks());
     // pg_dump sets an empty search path first.
     let names = NameContext { search_path: vec!["public".to_owned()], ..NameContext::default() };
@@ -253,7 +253,7 @@ fn all_understood(server: &PostgresServer, texts: &[String]) {
 }
 
 #[test]
-fn psql_describes_everything() {
+fn psql_describe_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     assert_eq!(server.script(&WORLDS.concat()), "");
@@ -310,7 +310,7 @@ fn psql_describes_everything() {
     assert!(!out.contains("ERROR"), "{out}");
     let texts = server.logged(from);
     assert!(texts.len() > 60, "{}", texts.len());
-    all_understood(&server, &texts);
+    assert_all_supported(&server, &texts);
 }
 
 /// Schema introspection queries like those of drivers and database design tools.
@@ -344,11 +344,11 @@ const INTROSPECTION: &[&str] = &[
 ];
 
 #[test]
-fn introspection_is_understood() {
+fn introspection_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let texts: Vec<String> = INTROSPECTION.iter().map(|t| (*t).to_owned()).collect();
-    all_understood(&server, &texts);
+    assert_all_supported(&server, &texts);
     let out = server.script(&texts.join(";\n"));
     assert!(!out.contains("ERROR"), "the texts are good to begin with: {out}");
 }
@@ -375,11 +375,11 @@ fn sensitive_system_columns_are_masked() {
         .collect();
     texts.push("SELECT most_common_vals::text::text[] FROM pg_stats".to_owned());
     texts.push("COPY pg_authid TO STDOUT".to_owned());
-    all_understood(&server, &texts);
+    assert_all_supported(&server, &texts);
 }
 
 /// Runs `texts` on both data sets, and asserts that the results differ only without masks.
-fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
+fn assert_masks_hide_changes(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
@@ -403,7 +403,7 @@ fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, 
 /// The existence and physical position of statistics rows depend on the data, just as their
 /// contents do.
 #[test]
-fn statistics_do_not_tell_data_apart() {
+fn statistics_catalogs_do_not_leak_data() {
     let texts = [
         "TABLE pg_stats",
         "TABLE pg_catalog.pg_statistic",
@@ -414,12 +414,12 @@ fn statistics_do_not_tell_data_apart() {
         "UPDATE plain SET ssn_x = id % 3; ANALYZE plain; ANALYZE orders; ANALYZE customers;",
         "ANALYZE customers; ANALYZE orders; UPDATE plain SET ssn_x = repeat('long', 40) || id; ANALYZE plain;",
     ];
-    only_unmasked_worlds_differ(&system_masks(), &texts, fill, worlds);
+    assert_masks_hide_changes(&system_masks(), &texts, fill, worlds);
 }
 
 /// Planner estimates depend on the number and length of the values.
 #[test]
-fn plans_do_not_tell_data_apart() {
+fn explain_output_does_not_leak_masked_data() {
     for text in [
         "EXPLAIN SELECT DISTINCT email FROM customers",
         "EXPLAIN (COSTS ON, FORMAT JSON) SELECT a.email FROM customers a JOIN customers b USING (id) ORDER BY a.born",
@@ -431,13 +431,13 @@ fn plans_do_not_tell_data_apart() {
             "UPDATE customers SET email = id % 3; ANALYZE customers;",
             "UPDATE customers SET email = repeat('long', 8) || id; ANALYZE customers;",
         ];
-        only_unmasked_worlds_differ(&masks(), &[text], fill, worlds);
+        assert_masks_hide_changes(&masks(), &[text], fill, worlds);
     }
 }
 
 /// The SQL of a prepared statement is not available when `EXPLAIN EXECUTE` is rewritten.
 #[test]
-fn plans_of_prepared_statements_show_no_costs() {
+fn explain_execute_gets_costs_off_when_masks_apply() {
     let rewritten = |masks: &ColumnMasks| {
         let analysis = analyze("EXPLAIN EXECUTE p", &Catalog::default(), &NameContext::default());
         analysis.rewrite(&Catalog::default(), &NameContext::default(), masks)
@@ -448,7 +448,7 @@ fn plans_of_prepared_statements_show_no_costs() {
 }
 
 #[test]
-fn pg_dump_is_understood() {
+fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     assert_eq!(server.script(&WORLDS.concat()), "");
@@ -460,13 +460,13 @@ fn pg_dump_is_understood() {
     assert!(texts.iter().any(|t| t.starts_with("COPY public.customers")), "{texts:?}");
     let (prepared, rest): (Vec<_>, Vec<_>) =
         texts.into_iter().partition(|t| t.starts_with("PREPARE") || t.starts_with("EXECUTE"));
-    all_understood(&server, &prepared);
-    all_understood(&server, &rest);
+    assert_all_supported(&server, &prepared);
+    assert_all_supported(&server, &rest);
 }
 
 /// `json_populate_record(c, …)` returns the type of `c`, and masking replaces `c` with a subquery.
 #[test]
-fn a_row_stands_for_its_type() {
+fn json_populate_record_works_on_a_masked_row() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());

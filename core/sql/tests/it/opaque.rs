@@ -84,7 +84,7 @@ const PLAIN: &[&str] = &[
 ];
 
 #[test]
-fn ordinary_statements_are_understood() {
+fn ordinary_statements_are_not_opaque() {
     let opaque: Vec<_> = PLAIN
         .iter()
         .map(|text| (text, analysis(text).facts().opaque.clone()))
@@ -145,7 +145,7 @@ const OWN_SETTINGS: &[&str] = &[
 ];
 
 #[test]
-fn the_gateways_own_settings_are_out_of_reach() {
+fn access_to_gateway_settings_is_opaque() {
     for text in OWN_SETTINGS {
         let opaque = analysis(text).facts().opaque.clone();
         assert!(!opaque.is_empty(), "{text}");
@@ -160,7 +160,7 @@ const ASKED_LATE: &[&str] = &[
 ];
 
 #[test]
-fn settings_whose_names_come_later_are_looked_at_by_the_server() {
+fn setting_names_known_only_at_run_time_cannot_read_the_mask_key() {
     let Some(server) = PostgresServer::start() else { return };
     let catalog = server.catalog();
     let run = |text: &str| {

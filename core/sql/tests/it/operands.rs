@@ -8,22 +8,22 @@ use crate::shop::{analysis, catalog, masks};
 
 fn shape(text: &str) -> Option<String> {
     let mut shape = StatementShape::default();
-    shape.take(text.as_bytes()).then(|| {
+    shape.scan(text.as_bytes()).then(|| {
         String::from_utf8_lossy(shape.as_bytes()).replace(['\u{1}', '\u{2}', '\u{3}', '\u{4}'], "#")
     })
 }
 
 /// Returns true if the decision for `first` is reused for `second`, which has the same shape.
-fn shares(first: &str, second: &str) -> bool {
+fn shares_decision(first: &str, second: &str) -> bool {
     let mut shape = StatementShape::default();
     let template = ShapeTemplate::new(first, None, true, |_| Some(None));
-    shape.take(second.as_bytes()) && template.is_some_and(|t| t.apply(&shape, second).is_some())
+    shape.scan(second.as_bytes()) && template.is_some_and(|t| t.apply(&shape, second).is_some())
 }
 
 /// Returns true if every integer in `text` may vary without a new analysis.
 fn integers_are_operands(text: &str) -> bool {
     let next = |c: char| c.to_digit(10).and_then(|d| char::from_digit(d % 9 + 1, 10)).unwrap_or(c);
-    shares(text, &text.chars().map(next).collect::<String>())
+    shares_decision(text, &text.chars().map(next).collect::<String>())
 }
 
 fn facts(text: &str) -> StatementFacts {
@@ -31,7 +31,7 @@ fn facts(text: &str) -> StatementFacts {
 }
 
 /// Replaces each `#` in `text` with the next of `integers`, cycling through them.
-fn with(text: &str, integers: &[u32]) -> String {
+fn fill_integers(text: &str, integers: &[u32]) -> String {
     let mut next = integers.iter().cycle();
     let mut parts = text.split('#').map(str::to_owned);
     let first = parts.next().unwrap_or_default();
@@ -39,7 +39,7 @@ fn with(text: &str, integers: &[u32]) -> String {
 }
 
 #[test]
-fn only_literals_are_left_out_of_plain_texts() {
+fn shapes_replace_only_literals_and_require_plain_sql() {
     for (text, expected) in [
         ("SELECT a FROM t WHERE id = 17;", Some("SELECT a FROM t WHERE id = #;")),
         (
@@ -81,14 +81,14 @@ const SHARED: &[&str] = &[
 ];
 
 #[test]
-fn integers_beside_columns_change_no_fact() {
+fn changing_integer_operands_preserves_shape_and_facts() {
     for text in SHARED {
-        let first = with(text, &[1, 1]);
+        let first = fill_integers(text, &[1, 1]);
         assert!(integers_are_operands(&first), "{first}");
         let expected = facts(&first);
         assert!(expected.opaque.is_empty(), "{first}: {:?}", expected.opaque);
         for integers in [&[0, 0][..], &[1, 2, 3], &[3, 999_999_999]] {
-            let other = with(text, integers);
+            let other = fill_integers(text, integers);
             assert_eq!(shape(&other), shape(&first));
             assert_eq!(facts(&other), expected, "{other}");
         }
@@ -96,7 +96,7 @@ fn integers_beside_columns_change_no_fact() {
 }
 
 #[test]
-fn integers_with_a_meaning_of_their_own_are_no_operands() {
+fn limits_positions_and_other_significant_literals_are_not_operands() {
     for text in [
         "SELECT 1",
         "SELECT total FROM orders LIMIT 1",
@@ -134,7 +134,7 @@ fn integers_with_a_meaning_of_their_own_are_no_operands() {
 }
 
 #[test]
-fn a_rewrite_is_shared_between_literals() {
+fn a_rewrite_template_is_reused_for_other_operand_values() {
     let rewrite =
         |text: &str| match analysis(text).rewrite(&catalog(), &NameContext::default(), &masks()) {
             Ok(Rewrite::Text(sql)) => sql,
@@ -145,7 +145,7 @@ fn a_rewrite_is_shared_between_literals() {
         ShapeTemplate::new(first, Some(&rewrite(first)), false, |text| Some(Some(rewrite(text))));
     let apply = |text: &str| {
         let mut shape = StatementShape::default();
-        assert!(shape.take(text.as_bytes()));
+        assert!(shape.scan(text.as_bytes()));
         template.as_ref().expect("a template").apply(&shape, text)
     };
     let other = "SELECT ssn FROM customers WHERE id = 25 AND ssn <> 'it''s' LIMIT 3";
@@ -155,7 +155,7 @@ fn a_rewrite_is_shared_between_literals() {
 
 /// Generates statements with integers both in ordinary positions and where PostgreSQL's grammar
 /// gives them a special meaning.
-fn pieces() -> impl Strategy<Value = String> {
+fn statement_strategy() -> impl Strategy<Value = String> {
     let head = prop::sample::select(vec![
         "SELECT total FROM orders",
         "SELECT #, total FROM orders",
@@ -218,14 +218,14 @@ proptest! {
     /// The facts of a statement hold for every other statement of the same shape.
     #[test]
     fn facts_do_not_depend_on_operands(
-        text in pieces(),
+        text in statement_strategy(),
         // Often equal, often not.
         one in prop::collection::vec(prop_oneof![0_u32..3, 0_u32..1_000_000_000], 1..5),
         two in prop::collection::vec(0_u32..3, 1..5),
     ) {
-        let (first, second) = (with(&text, &one), with(&text, &two));
+        let (first, second) = (fill_integers(&text, &one), fill_integers(&text, &two));
         prop_assert_eq!(shape(&first), shape(&second));
-        if shares(&first, &second) {
+        if shares_decision(&first, &second) {
             prop_assert_eq!(facts(&first), facts(&second));
         }
     }
@@ -233,7 +233,7 @@ proptest! {
 
 /// A negative control for the property above: in other positions, integers do change the facts.
 #[test]
-fn elsewhere_integers_do_change_facts() {
+fn integers_that_are_not_operands_can_change_the_facts() {
     let either = |n: u32| facts(&format!("DELETE FROM orders WHERE id = 1 OR id <> {n}"));
     assert_ne!(either(1), either(2), "control");
     let set = |n: u32| format!("SET default_transaction_read_only = {n}");

@@ -7,23 +7,23 @@ use writ_sql::{NameContext, Rewrite, analyze};
 use crate::shop::{catalog, masks};
 
 /// Returns the SQL that is sent to the server.
-fn sent(text: &str, names: &NameContext) -> String {
+fn forwarded_sql(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);
     match analysis.rewrite(&catalog, names, &masks) {
-        Ok(Rewrite::Unchanged) => analysis.qualified(text).unwrap_or_else(|| text.to_owned()),
+        Ok(Rewrite::Unchanged) => analysis.qualified_sql(text).unwrap_or_else(|| text.to_owned()),
         Ok(Rewrite::Text(text)) => text,
         Err(reason) => reason.detail().to_owned(),
     }
 }
 
-fn path(path: &[&str], missing: &[&str]) -> NameContext {
+fn path_context(path: &[&str], missing: &[&str]) -> NameContext {
     let all = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     NameContext { search_path: all(path), missing: all(missing), ..NameContext::default() }
 }
 
 #[test]
-fn temporary_relations_are_asked_for_as_such() {
+fn temporary_relations_are_qualified_with_pg_temp() {
     let names = NameContext {
         temp_relations: vec!["mine".into(), "customers".into()],
         ..NameContext::default()
@@ -57,23 +57,23 @@ fn temporary_relations_are_asked_for_as_such() {
         ),
         ("COPY mine FROM STDIN", r#"COPY "pg_temp".mine FROM STDIN"#),
     ] {
-        assert_eq!(sent(text, &names), expected);
+        assert_eq!(forwarded_sql(text, &names), expected);
     }
 }
 
 #[test]
-fn a_schema_that_comes_later_changes_nothing() {
-    let later = path(&["pg_catalog", "public"], &["evil"]);
-    assert_eq!(sent("DELETE FROM orders", &later), r#"DELETE FROM "public".orders"#);
+fn names_are_qualified_so_that_later_objects_cannot_shadow_them() {
+    let later = path_context(&["pg_catalog", "public"], &["evil"]);
+    assert_eq!(forwarded_sql("DELETE FROM orders", &later), r#"DELETE FROM "public".orders"#);
     assert_eq!(
-        sent("CREATE TABLE t (id int); SELECT pg_sleep(3); DELETE FROM t", &later),
+        forwarded_sql("CREATE TABLE t (id int); SELECT pg_sleep(3); DELETE FROM t", &later),
         r#"CREATE TABLE "public".t (id int); SELECT pg_sleep(3); DELETE FROM "public".t"#
     );
     // A view in the earlier one can come at any time.
-    let two = path(&["pg_catalog", "private", "public"], &[]);
-    assert_eq!(sent("SELECT id FROM orders", &two), r#"SELECT id FROM "public".orders"#);
+    let two = path_context(&["pg_catalog", "private", "public"], &[]);
+    assert_eq!(forwarded_sql("SELECT id FROM orders", &two), r#"SELECT id FROM "public".orders"#);
     // With masks written in, what is not masked has its schema too.
-    let masked = sent("SELECT ssn, total FROM customers JOIN orders USING (id)", &two);
+    let masked = forwarded_sql("SELECT ssn, total FROM customers JOIN orders USING (id)", &two);
     assert!(
         masked.contains(r#"JOIN "public".orders"#) && !masked.contains("FROM customers"),
         "{masked}"
@@ -100,17 +100,20 @@ fn every_kind_of_statement_is_qualified_under_the_default_path() {
         "SET search_path = private; SELECT id FROM orders",
     ] {
         let expected = marked.replace('@', "\"public\".");
-        assert_eq!(sent(&marked.replace('@', ""), &NameContext::default()), expected);
+        assert_eq!(forwarded_sql(&marked.replace('@', ""), &NameContext::default()), expected);
     }
     let names = NameContext::default();
-    assert_eq!(sent("SELECT 1 FROM pg_class", &names), r#"SELECT 1 FROM "pg_catalog".pg_class"#);
+    assert_eq!(
+        forwarded_sql("SELECT 1 FROM pg_class", &names),
+        r#"SELECT 1 FROM "pg_catalog".pg_class"#
+    );
 }
 
 #[test]
 fn a_view_of_a_temporary_table_is_temporary() {
     let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let text = "CREATE VIEW v AS TABLE mine";
-    assert_eq!(sent(text, &names), r#"CREATE VIEW "pg_temp".v AS TABLE "pg_temp".mine"#);
+    assert_eq!(forwarded_sql(text, &names), r#"CREATE VIEW "pg_temp".v AS TABLE "pg_temp".mine"#);
     assert!(analyze(text, &catalog(), &names).facts().defined.creates.is_empty());
     // PostgreSQL makes this view permanent if `mine` has no columns.
     let named =
@@ -125,32 +128,38 @@ fn all_names_of_a_drop_are_resolved_before_anything_is_dropped() {
         ("DROP TABLE orders, orders", r#"DROP TABLE "pg_temp".orders, "pg_temp".orders"#),
         ("DROP TABLE pg_temp.orders, orders", r#"DROP TABLE pg_temp.orders, "pg_temp".orders"#),
     ] {
-        assert_eq!(sent(text, &names), expected);
+        assert_eq!(forwarded_sql(text, &names), expected);
         assert!(analyze(text, &catalog(), &names).facts().writes.is_empty(), "{text}");
     }
     // A name that is not on the path cannot reach the table of another schema.
     let text = "DROP TABLE IF EXISTS orders";
-    assert_eq!(sent(text, &path(&["own"], &[])), r#"DROP TABLE IF EXISTS "own".orders"#);
-    assert_eq!(sent(text, &path(&[], &[])), r#"DROP TABLE IF EXISTS "pg_temp".orders"#);
+    assert_eq!(
+        forwarded_sql(text, &path_context(&["own"], &[])),
+        r#"DROP TABLE IF EXISTS "own".orders"#
+    );
+    assert_eq!(
+        forwarded_sql(text, &path_context(&[], &[])),
+        r#"DROP TABLE IF EXISTS "pg_temp".orders"#
+    );
 }
 
 #[test]
-fn new_relations_are_found_in_the_order_of_the_path() {
+fn new_relations_resolve_in_search_path_order() {
     for (text, last) in [
         ("CREATE TABLE n (); CREATE TEMP TABLE n (); TABLE n", r#"TABLE "pg_temp".n"#),
         ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n", r#"DROP TABLE "b".n"#),
         ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n; TABLE n", r#"TABLE "a".n"#),
     ] {
-        let sent = sent(text, &path(&["b", "a"], &[]));
+        let sent = forwarded_sql(text, &path_context(&["b", "a"], &[]));
         assert!(sent.ends_with(last), "{sent}");
     }
     // PostgreSQL creates the table first, so the view does not read `public.orders`.
     let text = "CREATE SCHEMA s CREATE VIEW v AS TABLE orders CREATE TABLE orders ()";
-    assert_eq!(sent(text, &NameContext::default()), text);
+    assert_eq!(forwarded_sql(text, &NameContext::default()), text);
 }
 
 #[test]
-fn a_view_cannot_pose_as_a_new_table() {
+fn writing_to_a_new_view_disguised_as_a_table_is_opaque() {
     let is_opaque = |between: &str| {
         let text = format!("CREATE TEMP VIEW v AS TABLE orders; {between}; DELETE FROM v");
         !analyze(&text, &catalog(), &NameContext::default()).facts().opaque.is_empty()
@@ -171,8 +180,9 @@ fn a_view_cannot_pose_as_a_new_table() {
 }
 
 #[test]
-fn only_the_sessions_own_numbered_schema_can_be_read_and_none_can_be_changed() {
-    let names = NameContext { temp_relations: vec!["mine".into()], ..path(&["pg_temp_3"], &[]) };
+fn numbered_temp_schemas_are_opaque_except_reads_of_the_sessions_own() {
+    let names =
+        NameContext { temp_relations: vec!["mine".into()], ..path_context(&["pg_temp_3"], &[]) };
     let is_opaque = |text: &str| !analyze(text, &catalog(), &names).facts().opaque.is_empty();
     assert!(is_opaque("TABLE pg_temp_4.mine") && !is_opaque("TABLE pg_temp_3.mine"));
     for text in ["DROP TABLE @.mine", "ALTER TABLE @.mine RENAME TO t", "CREATE TABLE @.t ()"] {
@@ -183,24 +193,28 @@ fn only_the_sessions_own_numbered_schema_can_be_read_and_none_can_be_changed() {
 
 #[test]
 fn a_new_relation_that_cannot_be_qualified_counts_as_permanent() {
-    let names = NameContext { temp_relations: vec!["mine".into()], ..path(&["pg_temp"], &[]) };
+    let names =
+        NameContext { temp_relations: vec!["mine".into()], ..path_context(&["pg_temp"], &[]) };
     let is_permanent = |text| analyze(text, &catalog(), &names).facts().has_permanent_ddl();
     assert!(is_permanent("ALTER TABLE mine ENABLE TRIGGER ALL; CREATE TABLE t ()"));
     assert!(!is_permanent("CREATE TABLE t ()"), "control: this one is forwarded with pg_temp");
 }
 
 #[test]
-fn alter_index_cannot_rename_another_relation_unseen() {
+fn alter_index_rename_of_a_table_is_qualified_or_opaque() {
     let text = "CREATE TEMP TABLE t (); ALTER INDEX t RENAME TO u";
-    assert!(sent(text, &NameContext::default()).ends_with(r#"INDEX "pg_temp".t RENAME TO u"#));
+    assert!(
+        forwarded_sql(text, &NameContext::default()).ends_with(r#"INDEX "pg_temp".t RENAME TO u"#)
+    );
     // The path may have changed unseen, so that the name finds the table.
-    let is_opaque = |text| !analyze(text, &catalog(), &path(&[], &[])).facts().opaque.is_empty();
+    let is_opaque =
+        |text| !analyze(text, &catalog(), &path_context(&[], &[])).facts().opaque.is_empty();
     assert!(is_opaque("ALTER INDEX customers RENAME TO products"));
     assert!(!is_opaque("ALTER INDEX customers_pkey RENAME TO customers_key"), "control");
 }
 
 #[test]
-fn a_do_block_that_cannot_be_made_independent_of_settings_is_opaque() {
+fn a_do_block_that_depends_on_session_settings_is_opaque() {
     let is_opaque =
         |text| !analyze(text, &catalog(), &NameContext::default()).facts().opaque.is_empty();
     assert!(is_opaque("DO 'BEGIN ALTER TABLE orders ADD CHECK (id > 0); END'"));
@@ -209,7 +223,7 @@ fn a_do_block_that_cannot_be_made_independent_of_settings_is_opaque() {
 }
 
 #[test]
-fn a_function_is_qualified_if_another_path_would_find_another() {
+fn a_function_call_is_qualified_if_another_schema_has_the_same_name() {
     let function = |oid, schema: &str, name: &str| Function {
         oid,
         schema: schema.into(),
@@ -229,14 +243,14 @@ fn a_function_is_qualified_if_another_path_would_find_another() {
     let catalog = Catalog::new(150_000, Vec::new(), functions);
     let text = "SELECT lower('a'), upper('a'), md5('a')";
     let analysis = analyze(text, &catalog, &NameContext::default());
-    assert_eq!(analysis.qualified(text), Some(text.replace("lower", "\"pg_catalog\".lower")));
+    assert_eq!(analysis.qualified_sql(text), Some(text.replace("lower", "\"pg_catalog\".lower")));
     // No qualifier selects both overloads of `md5` on the path, so the third counts as called.
     assert!(analysis.facts().functions.contains("other.md5"));
     assert!(!analysis.facts().functions.contains("other.lower"));
 }
 
 #[test]
-fn long_inserts_are_qualified_where_they_are_longest() {
+fn bulk_inserts_are_qualified_before_and_after_their_rows() {
     let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let rows: Vec<String> = (0..60_000).map(|n| format!("({n}, 'a')")).collect();
     let text = format!(
@@ -246,12 +260,12 @@ fn long_inserts_are_qualified_where_they_are_longest() {
     let expected = text
         .replace("INTO mine", "INTO \"pg_temp\".mine")
         .replace("FROM mine", "FROM \"pg_temp\".mine");
-    let found = analyze(&text, &catalog(), &names).qualified(&text).expect("qualified");
+    let found = analyze(&text, &catalog(), &names).qualified_sql(&text).expect("qualified");
     assert!(found == expected, "{}", &found[found.len() - 120..]);
 }
 
 #[test]
-fn a_temporary_target_hides_neither_a_call_nor_a_permanent_table() {
+fn temporary_targets_do_not_hide_unsafe_calls_or_permanent_tables() {
     let names = NameContext {
         temp_relations: vec!["mine".into(), "orders".into()],
         ..NameContext::default()
@@ -263,5 +277,8 @@ fn a_temporary_target_hides_neither_a_call_nor_a_permanent_table() {
     assert!(is_opaque(
         "DROP TABLE mine; PREPARE p AS SELECT INTO TEMP orders; DROP TRIGGER audit ON orders"
     ));
-    assert_eq!(sent("DROP INDEX orders, other", &names), r#"DROP INDEX "pg_temp".orders, other"#);
+    assert_eq!(
+        forwarded_sql("DROP INDEX orders, other", &names),
+        r#"DROP INDEX "pg_temp".orders, other"#
+    );
 }

@@ -7,7 +7,7 @@ use writ_model::implicit_code::{
     RelationHook, UserOperator,
 };
 use writ_model::{Catalog, Column, Function, Relation, RelationKind};
-use writ_sql::{NameContext, analyze, named_relations, reached};
+use writ_sql::{NameContext, analyze, find_dependencies, named_relations};
 
 fn table(oid: u32, schema: &str, name: &str) -> Relation {
     Relation {
@@ -107,38 +107,42 @@ fn catalog() -> Catalog {
     })
 }
 
-fn oids(text: &str) -> Vec<u32> {
+fn dependency_oids(text: &str) -> Vec<u32> {
     let (catalog, names) = (catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
-    let found = reached(&[text], analysis.facts(), &catalog, &names);
+    let found = find_dependencies(&[text], analysis.facts(), &catalog, &names);
     found.relations.into_keys().chain(found.functions.into_keys()).collect()
 }
 
 #[test]
-fn what_stands_behind_a_name_is_reached() {
+fn dependencies_follow_views_partitions_triggers_and_functions() {
     let table = [20_000, 20_004, 20_005, 30_002];
-    assert_eq!(oids("DELETE FROM junk"), table, "partitions, cascades and triggers");
-    assert_eq!(oids("DELETE FROM V_Junk"), [20_000, 20_004, 20_005, 20_006, 30_002]);
+    assert_eq!(dependency_oids("DELETE FROM junk"), table, "partitions, cascades and triggers");
+    assert_eq!(dependency_oids("DELETE FROM V_Junk"), [20_000, 20_004, 20_005, 20_006, 30_002]);
     let far = [20_000, 20_004, 20_005, 20_006, 20_007, 30_000, 30_001, 30_002];
-    assert_eq!(oids("TRUNCATE \"v_far\""), far, "functions within functions within views");
-    assert_eq!(oids("DROP TABLE \"order items\""), [20_003]);
-    assert_eq!(oids("SELECT 1 @@@ 2"), [30_004]);
-    assert_eq!(oids("DO $$ BEGIN EXECUTE 'DELETE FROM unrelated'; END $$"), [20_008]);
+    assert_eq!(
+        dependency_oids("TRUNCATE \"v_far\""),
+        far,
+        "functions within functions within views"
+    );
+    assert_eq!(dependency_oids("DROP TABLE \"order items\""), [20_003]);
+    assert_eq!(dependency_oids("SELECT 1 @@@ 2"), [30_004]);
+    assert_eq!(dependency_oids("DO $$ BEGIN EXECUTE 'DELETE FROM unrelated'; END $$"), [20_008]);
 }
 
 #[test]
-fn what_has_another_name_is_not() {
+fn dependencies_exclude_unreferenced_objects() {
     // Control: nothing of the others, though all are in the catalog.
-    assert_eq!(oids("DELETE FROM unrelated"), [20_008]);
-    assert_eq!(oids("SELECT 1 - 2"), [0_u32; 0]);
+    assert_eq!(dependency_oids("DELETE FROM unrelated"), [20_008]);
+    assert_eq!(dependency_oids("SELECT 1 - 2"), [0_u32; 0]);
     // Another schema counts only where it is named.
-    assert!(!oids("DELETE FROM junk").contains(&20_002));
-    assert!(oids("DELETE FROM agents.junk").contains(&20_002));
+    assert!(!dependency_oids("DELETE FROM junk").contains(&20_002));
+    assert!(dependency_oids("DELETE FROM agents.junk").contains(&20_002));
 }
 
 #[test]
-fn code_that_is_not_seen_may_use_every_view_and_function() {
-    let found = oids("SELECT unseen()");
+fn a_function_with_an_unknown_body_depends_on_all_views_and_functions() {
+    let found = dependency_oids("SELECT unseen()");
     for oid in [20_006, 20_007, 30_000, 30_003] {
         assert!(found.contains(&oid), "{oid} of {found:?}");
     }
@@ -146,7 +150,7 @@ fn code_that_is_not_seen_may_use_every_view_and_function() {
 }
 
 #[test]
-fn a_text_names_what_its_statement_would_lock() {
+fn named_relations_lists_only_directly_named_relations() {
     let (catalog, names) = (catalog(), NameContext::default());
     let named = |text: &str| -> Vec<u32> {
         let mut oids: Vec<u32> =

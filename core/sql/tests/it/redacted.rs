@@ -1,10 +1,10 @@
 //! Tests of redacting literal values from SQL.
 
 use proptest::prelude::*;
-use writ_sql::without_values;
+use writ_sql::redact_literals;
 
 #[test]
-fn values_go_and_the_statement_stays() {
+fn redaction_replaces_literals_and_comments_and_keeps_the_structure() {
     for (text, expected) in [
         (
             "SELECT id FROM customers WHERE ssn = '123-45-6789' AND id > -5 LIMIT 10 OFFSET 20",
@@ -26,12 +26,12 @@ fn values_go_and_the_statement_stays() {
         (" \n\u{b}", " \n\u{b}"),
         ("--", "-- …"),
     ] {
-        assert_eq!(without_values(text).as_deref(), Some(expected), "{text}");
+        assert_eq!(redact_literals(text).as_deref(), Some(expected), "{text}");
     }
 }
 
 #[test]
-fn code_is_read_and_other_dollar_quotes_are_values() {
+fn dollar_quoted_code_is_redacted_inside_and_other_strings_entirely() {
     for (text, expected) in [
         (
             "DO $$ BEGIN /* Ann */ DELETE FROM t WHERE a = 'Ann'; EXECUTE $q$Ann$q$; END $$",
@@ -46,24 +46,24 @@ fn code_is_read_and_other_dollar_quotes_are_values() {
         ("DO LANGUAGE plpython3u $$ x = \"Ann\" $$", "DO LANGUAGE plpython3u '…'"),
         ("DO $$ it's Ann $$", "DO '…'"),
     ] {
-        assert_eq!(without_values(text).as_deref(), Some(expected), "{text}");
+        assert_eq!(redact_literals(text).as_deref(), Some(expected), "{text}");
     }
 }
 
 #[test]
-fn what_does_not_scan_has_no_such_text() {
+fn redaction_fails_for_sql_that_cannot_be_tokenized() {
     for text in ["SELECT 'Ann", "SELECT $$Ann", "SELECT /* Ann", "SELECT \"Ann", "SELECT '\0'"] {
-        assert_eq!(without_values(text), None, "{text}");
+        assert_eq!(redact_literals(text), None, "{text}");
     }
 }
 
 proptest! {
     #[test]
-    fn no_value_survives(word in "[b-df-hj-np-tv-z]{12}", quote in 0_usize..7, before in "[ (,=]{0,3}") {
+    fn no_string_or_comment_content_survives_redaction(word in "[b-df-hj-np-tv-z]{12}", quote in 0_usize..7, before in "[ (,=]{0,3}") {
         let (open, close) = [("'", "'"), ("E'", "'"), ("$$", "$$"), ("$a$", "$a$"), ("--", "\n"), ("/*", "*/"), ("n'", "'")]
             [quote];
         let text = format!("SELECT {before}{open}{word}{close} FROM t");
-        let shown = without_values(&text).expect("it scans");
+        let shown = redact_literals(&text).expect("it scans");
         prop_assert!(!shown.contains(&word), "{shown}");
         prop_assert!(shown.contains("FROM t"), "{shown}");
     }

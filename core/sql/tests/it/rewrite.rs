@@ -11,7 +11,7 @@ fn check(text: &str, want: Expect) {
 }
 
 #[test]
-fn a_table() {
+fn a_masked_table_is_replaced_by_a_masking_subquery() {
     check(
         "SELECT ssn FROM customers c WHERE id = 1",
         expect![
@@ -27,7 +27,7 @@ fn a_table() {
 }
 
 #[test]
-fn copy_of_a_table() {
+fn copy_of_a_masked_table_becomes_copy_of_a_masking_query() {
     check(
         "COPY public.customers (id, ssn) TO stdout",
         expect![
@@ -37,7 +37,7 @@ fn copy_of_a_table() {
 }
 
 #[test]
-fn a_view_over_a_view() {
+fn nested_views_are_inlined_down_to_the_masked_table() {
     check(
         "SELECT * FROM top_people",
         expect![
@@ -47,7 +47,7 @@ fn a_view_over_a_view() {
 }
 
 #[test]
-fn a_partition_masks_its_parent() {
+fn a_mask_on_a_partition_applies_to_reads_of_its_parent() {
     check(
         "SELECT token, at FROM ONLY events_old",
         expect![
@@ -64,7 +64,7 @@ fn a_partition_masks_its_parent() {
 }
 
 #[test]
-fn returning() {
+fn returning_star_is_expanded_and_masked() {
     check(
         "DELETE FROM \"Odd \"\"Table\" x WHERE id = 1 RETURNING *, id + 1",
         expect![[
@@ -74,7 +74,7 @@ fn returning() {
 }
 
 #[test]
-fn quoted_names() {
+fn the_rewrite_preserves_quoted_identifiers() {
     check(
         "SELECT \"Sec ret\" FROM \"Odd \"\"Table\"",
         expect![[
@@ -84,7 +84,7 @@ fn quoted_names() {
 }
 
 #[test]
-fn nothing_masked_is_read() {
+fn sql_that_reads_no_masked_column_is_rewritten_only_as_a_precaution() {
     for text in [
         "SELECT id, name FROM customers",
         "SELECT count(*) FROM customers",
@@ -107,7 +107,7 @@ fn nothing_masked_is_read() {
         "SELECT usename, 'SELECT ssn FROM customers' FROM pg_user",
     ] {
         // A reference to a masked table is replaced all the same, as a precaution.
-        let found = crate::shop::analysis(text).rewrite_noting(
+        let found = crate::shop::analysis(text).rewrite_with_findings(
             &crate::shop::catalog(),
             &NameContext::default(),
             &crate::shop::masks(),

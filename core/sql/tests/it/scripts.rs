@@ -150,7 +150,7 @@ const REFUSED: &[&str] = &[
 ];
 
 #[test]
-fn scripts_are_understood() {
+fn ordinary_multi_statement_scripts_are_accepted() {
     let mut wrong = Vec::new();
     for text in UNDERSTOOD {
         let opaque = analysis(text).facts().opaque.clone();
@@ -163,7 +163,7 @@ fn scripts_are_understood() {
 }
 
 #[test]
-fn names_that_may_mean_something_else_are_refused() {
+fn scripts_that_make_later_names_ambiguous_are_refused() {
     let mut wrong = Vec::new();
     for text in REFUSED {
         let outcome = outcome(text, &NameContext::default());
@@ -175,7 +175,7 @@ fn names_that_may_mean_something_else_are_refused() {
 }
 
 #[test]
-fn what_is_masked_stays_masked_after_a_change_of_its_table() {
+fn columns_stay_masked_after_alter_table_in_the_same_script() {
     let text = "ALTER TABLE customers ADD COLUMN tier text; SELECT ssn, tier FROM customers";
     let outcome = outcome(text, &NameContext::default());
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
@@ -183,7 +183,7 @@ fn what_is_masked_stays_masked_after_a_change_of_its_table() {
 }
 
 #[test]
-fn a_dropped_temporary_table_uncovers_what_is_masked() {
+fn masks_apply_after_a_shadowing_temporary_table_is_dropped() {
     let names =
         NameContext { temp_relations: vec!["customers".to_owned()], ..NameContext::default() };
     assert_eq!(outcome("SELECT ssn FROM customers", &names), "unchanged", "the control");
@@ -193,7 +193,7 @@ fn a_dropped_temporary_table_uncovers_what_is_masked() {
 
 /// Returns the context of a session that already has a temporary table. Its search path contains
 /// the server's actual name for the temporary schema.
-fn with_temporary() -> NameContext {
+fn temp_table_context() -> NameContext {
     let path = ["pg_temp_3", "pg_catalog", "public"];
     NameContext {
         search_path: path.map(str::to_owned).to_vec(),
@@ -203,7 +203,7 @@ fn with_temporary() -> NameContext {
 }
 
 #[test]
-fn a_session_with_temporary_tables_makes_another_and_uses_it_in_one_text() {
+fn a_session_with_temp_tables_can_create_and_use_another_in_one_script() {
     for text in [
         "CREATE TEMP TABLE x AS SELECT id FROM orders; SELECT id FROM x; SELECT note FROM orders",
         "BEGIN; CREATE TEMP TABLE x (a int); INSERT INTO x SELECT id FROM earlier; SELECT a FROM pg_temp.x; COMMIT",
@@ -214,7 +214,7 @@ fn a_session_with_temporary_tables_makes_another_and_uses_it_in_one_text() {
         "CREATE TABLE t (a int); INSERT INTO t VALUES (1); SELECT a FROM t",
         "CREATE TEMP TABLE x AS SELECT ssn FROM customers; DROP TABLE x; SELECT note FROM orders",
     ] {
-        let outcome = outcome(text, &with_temporary());
+        let outcome = outcome(text, &temp_table_context());
         assert!(
             !outcome.starts_with("refused") && !outcome.starts_with("opaque"),
             "{text}: {outcome}"
@@ -223,7 +223,7 @@ fn a_session_with_temporary_tables_makes_another_and_uses_it_in_one_text() {
 }
 
 #[test]
-fn what_a_new_temporary_relation_may_hide_is_refused() {
+fn using_a_new_temp_table_that_may_hide_a_relation_or_code_is_refused() {
     for text in [
         "CREATE TEMP TABLE orders (id int); SELECT note FROM orders",
         "CREATE TEMP TABLE customers (ssn text); SELECT ssn FROM customers",
@@ -242,7 +242,7 @@ fn what_a_new_temporary_relation_may_hide_is_refused() {
         "CREATE TEMP TABLE x (a int); CREATE TRIGGER g BEFORE INSERT ON x FOR EACH ROW EXECUTE FUNCTION f(); INSERT INTO x VALUES (1)",
         "CREATE TEMP TABLE x (a int); ALTER TABLE events_old INHERIT x; SELECT a FROM x",
     ] {
-        let outcome = outcome(text, &with_temporary());
+        let outcome = outcome(text, &temp_table_context());
         assert!(
             outcome.starts_with("refused") || outcome.starts_with("opaque"),
             "{text}: {outcome}"
@@ -251,14 +251,14 @@ fn what_a_new_temporary_relation_may_hide_is_refused() {
 }
 
 #[test]
-fn what_is_copied_into_a_temporary_table_is_masked_on_the_way() {
+fn data_copied_into_a_temporary_table_is_masked() {
     let text = "CREATE TEMP TABLE x AS SELECT ssn FROM customers; SELECT ssn FROM x";
-    let outcome = outcome(text, &with_temporary());
+    let outcome = outcome(text, &temp_table_context());
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
 }
 
 #[test]
-fn many_changes_are_bounded() {
+fn a_script_with_too_many_catalog_changes_is_opaque() {
     use std::fmt::Write as _;
     let mut text = String::new();
     for n in 0..5_000 {
@@ -268,7 +268,7 @@ fn many_changes_are_bounded() {
 }
 
 #[test]
-fn a_temporary_name_may_go_with_another() {
+fn a_shadowing_temp_name_is_opaque_after_a_drop_that_may_remove_it() {
     let mut names = NameContext {
         temp_relations: vec!["b".into(), "customers".into()],
         ..NameContext::default()

@@ -125,13 +125,13 @@ pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
     }
     match analysis.rewrite(&catalog, names, &masks) {
         Ok(Rewrite::Unchanged) => "unchanged".to_owned(),
-        Ok(Rewrite::Text(text)) => printed(&text),
+        Ok(Rewrite::Text(text)) => deparsed(&text),
         Err(reason) => format!("refused {}: {}", reason.as_str(), reason.detail()),
     }
 }
 
 /// Returns SQL in the parser's spelling. A rewrite may keep the client's.
-pub(crate) fn printed(sql: &str) -> String {
+pub(crate) fn deparsed(sql: &str) -> String {
     let tree = pg_query::parse(sql, pg_query::ParserOptions::default()).expect("SQL");
     tree.deparse(Default::default()).expect("printed")
 }

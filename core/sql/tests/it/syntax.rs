@@ -7,12 +7,12 @@ use writ_sql::{NameContext, analyze};
 use crate::shop::{analysis, catalog};
 
 /// Returns the reasons why `text` is opaque.
-fn why(text: &str) -> Vec<String> {
+fn opaque_reasons(text: &str) -> Vec<String> {
     analysis(text).facts().opaque.iter().map(|reason| reason.detail().to_owned()).collect()
 }
 
 #[test]
-fn advisory_locks_are_taken_one_by_one_or_a_few_from_a_queue() {
+fn per_row_advisory_locks_are_opaque_without_a_small_limit() {
     for text in [
         "SELECT count(pg_advisory_lock(g)) FROM generate_series(1, 200000) g",
         "SELECT pg_try_advisory_xact_lock(id) FROM orders",
@@ -25,7 +25,7 @@ fn advisory_locks_are_taken_one_by_one_or_a_few_from_a_queue() {
         "SELECT (SELECT 1 FROM (SELECT o.id AS x) s WHERE pg_try_advisory_lock(x) LIMIT 1) FROM orders o",
         "SELECT (SELECT (SELECT pg_try_advisory_lock(x) LIMIT 1) FROM (SELECT id AS x) s LIMIT 1) FROM orders",
     ] {
-        assert!(why(text).iter().any(|why| why.contains("for each row")), "{text}");
+        assert!(opaque_reasons(text).iter().any(|why| why.contains("for each row")), "{text}");
     }
     for text in [
         "SELECT pg_advisory_lock(1), pg_advisory_xact_lock(2, 3)",
@@ -37,14 +37,14 @@ fn advisory_locks_are_taken_one_by_one_or_a_few_from_a_queue() {
         // As queues do that work off a job at a time.
         "SELECT j.id, pg_try_advisory_lock(j.id) FROM (SELECT id FROM orders ORDER BY id LIMIT 1) j",
     ] {
-        assert_eq!(why(text), Vec::<String>::new(), "{text}");
+        assert_eq!(opaque_reasons(text), Vec::<String>::new(), "{text}");
     }
 }
 
 /// An older server parses `json_value(…)` as a function call, and a user may have defined that
 /// function.
 #[test]
-fn what_newer_grammars_take_for_syntax_may_be_a_function() {
+fn newer_json_syntax_is_opaque_if_a_user_function_has_its_name() {
     let made = |name: &str| Function {
         oid: 40_000,
         schema: "public".into(),
@@ -70,9 +70,9 @@ fn what_newer_grammars_take_for_syntax_may_be_a_function() {
 }
 
 #[test]
-fn what_outlives_its_session_or_empties_a_view_is_told() {
+fn two_phase_commit_is_opaque_and_refresh_with_no_data_is_a_truncate() {
     for text in ["PREPARE TRANSACTION 'a'", "COMMIT PREPARED 'a'", "ROLLBACK PREPARED 'a'"] {
-        assert_eq!(why(text).len(), 1, "{text}");
+        assert_eq!(opaque_reasons(text).len(), 1, "{text}");
     }
     let empties = |text: &str| analysis(text).facts().kinds.contains(&Kind::Truncate);
     assert!(empties("REFRESH MATERIALIZED VIEW stored WITH NO DATA"));

@@ -10,7 +10,7 @@ use crate::shop::{catalog, masks};
 const CALLER_STACK_BYTES: usize = 1 << 20;
 
 #[test]
-fn texts_of_any_depth_fit_the_callers_stack() {
+fn deeply_nested_sql_does_not_overflow_the_stack() {
     let work = || {
         let names = NameContext::default();
         for count in [10, 61, 450, 2_000, 7_900, 20_000] {
@@ -44,33 +44,33 @@ fn texts_of_any_depth_fit_the_callers_stack() {
 }
 
 /// Returns the reason why analysis or rewriting rejects `text`, if any.
-fn closed(text: &str) -> Option<OpaqueReason> {
+fn rejection_reason(text: &str) -> Option<OpaqueReason> {
     let analysis = analyze(text, &catalog(), &NameContext::default());
     let rewrite = analysis.rewrite(&catalog(), &NameContext::default(), &masks());
     analysis.facts().opaque.first().cloned().or(rewrite.err())
 }
 
 #[test]
-fn depth_that_no_count_of_open_tokens_shows_is_found() {
+fn deep_trees_with_few_open_parentheses_are_rejected() {
     let behind =
         format!("SELECT {}1{}", "(".repeat(490), format!("{})", "+1".repeat(1_000)).repeat(490));
     let unions = format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(60_000));
     for text in [behind, unions] {
-        assert!(matches!(closed(&text), Some(OpaqueReason::Limit(_))));
+        assert!(matches!(rejection_reason(&text), Some(OpaqueReason::Limit(_))));
     }
     // The scan does not see that these lie within each other.
     let within = "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; ";
     let functions = format!("{}{}END", within.repeat(700), "END; ".repeat(699));
     let small = std::thread::Builder::new().stack_size(4 * CALLER_STACK_BYTES);
-    let found = small.spawn(move || closed(&functions)).expect("a thread").join();
+    let found = small.spawn(move || rejection_reason(&functions)).expect("a thread").join();
     assert!(found.expect("no overflow").is_some());
     let ordinary =
         format!("SELECT id, ssn FROM customers{}", " UNION ALL SELECT 1, 'a'".repeat(300));
-    assert_eq!(closed(&ordinary), None, "control");
+    assert_eq!(rejection_reason(&ordinary), None, "control");
 }
 
 #[test]
-fn work_that_grows_faster_than_the_text_has_one_budget() {
+fn superlinear_analysis_stops_at_the_work_budget() {
     let list = |count: usize, item: &dyn Fn(usize) -> String| {
         (0..count).map(item).collect::<Vec<_>>().join(",")
     };
@@ -93,13 +93,17 @@ fn work_that_grows_faster_than_the_text_has_one_budget() {
         ),
     ];
     for (text, hostile) in texts {
-        assert_eq!(closed(&text(5)), None, "control: {}", text(5));
-        assert!(matches!(closed(&text(hostile)), Some(OpaqueReason::Limit(_))), "{}", text(2));
+        assert_eq!(rejection_reason(&text(5)), None, "control: {}", text(5));
+        assert!(
+            matches!(rejection_reason(&text(hostile)), Some(OpaqueReason::Limit(_))),
+            "{}",
+            text(2)
+        );
     }
 }
 
 #[test]
-fn modifiers_of_types_that_the_server_refuses_are_not_printed() {
+fn invalid_type_modifiers_are_syntax_errors_and_are_not_rewritten() {
     let names = NameContext::default();
     for modifier in ["ssn || 'x'", "f(1)", "(SELECT 1)", "$1", "1, NOT true"] {
         for of in ["public.code", "pg_catalog.timestamptz", "pg_catalog.interval", "pg_catalog.bit"]
@@ -116,7 +120,7 @@ fn modifiers_of_types_that_the_server_refuses_are_not_printed() {
 }
 
 #[test]
-fn a_deep_view_behind_a_short_text_fits_too() {
+fn a_deeply_nested_view_is_masked_without_stack_overflow() {
     let deep = format!(" SELECT {}ssn AS secret FROM public.customers;", "NOT ".repeat(300));
     let shop = catalog();
     let relations = shop.relations().iter().cloned().map(|mut relation| {
@@ -240,7 +244,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn word_soup_never_panics(
+    fn random_sql_tokens_never_panic_or_bypass_masking(
         start in prop::sample::select(STARTS),
         words in prop::collection::vec(prop::sample::select(WORDS), 0..14),
     ) {
@@ -255,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_has_facts(text in "\\PC{0,60}") {
+    fn arbitrary_text_always_yields_facts(text in "\\PC{0,60}") {
         let analysis = analyze(&text, &catalog(), &NameContext::default());
         prop_assert!(analysis.facts().statements > 0 || !analysis.facts().kinds.is_empty());
     }

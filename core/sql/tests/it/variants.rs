@@ -15,7 +15,7 @@ struct Word<'a> {
     name: bool,
 }
 
-fn words(text: &str) -> Vec<Word<'_>> {
+fn scan_words(text: &str) -> Vec<Word<'_>> {
     let scanned = pg_query::scan(text).expect("a text of the tests");
     let mut before = 0;
     let mut words = Vec::new();
@@ -33,7 +33,7 @@ fn words(text: &str) -> Vec<Word<'_>> {
     words
 }
 
-fn other_case(text: &str) -> String {
+fn alternate_case(text: &str) -> String {
     let turned = |at: usize, c: char| {
         if at.is_multiple_of(2) { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() }
     };
@@ -45,10 +45,10 @@ fn other_case(text: &str) -> String {
         };
         format!("{}{text}", w.gap)
     };
-    words(text).iter().map(word).collect()
+    scan_words(text).iter().map(word).collect()
 }
 
-fn commented(text: &str) -> String {
+fn insert_comments(text: &str) -> String {
     let word = |w: &Word<'_>| {
         let gap = if w.gap.trim().is_empty() && !w.gap.is_empty() {
             "/* ; */ /* /* ' */ */\t".to_owned()
@@ -57,10 +57,10 @@ fn commented(text: &str) -> String {
         };
         format!("{gap}{}", w.text)
     };
-    words(text).iter().map(word).collect()
+    scan_words(text).iter().map(word).collect()
 }
 
-fn quoted(text: &str) -> String {
+fn quote_names(text: &str) -> String {
     let word = |w: &Word<'_>| {
         if w.name && !w.keyword && !w.text.contains(['"', '\'']) {
             format!("{}\"{}\"", w.gap, w.text.to_lowercase())
@@ -68,17 +68,17 @@ fn quoted(text: &str) -> String {
             format!("{}{}", w.gap, w.text)
         }
     };
-    words(text).iter().map(word).collect()
+    scan_words(text).iter().map(word).collect()
 }
 
 /// Returns three variants of `text`: in different letter case, with comments, and with quoted
 /// names.
 pub(crate) fn spellings(text: &str) -> [String; 3] {
-    [other_case(text), commented(text), quoted(text)]
+    [alternate_case(text), insert_comments(text), quote_names(text)]
 }
 
 #[test]
-fn another_spelling_is_decided_and_rewritten_alike() {
+fn case_comments_and_quoting_change_neither_facts_nor_rewrite() {
     let names = NameContext::default();
     let mut spelled = 0;
     for text in LEAKS {
@@ -94,7 +94,7 @@ fn another_spelling_is_decided_and_rewritten_alike() {
 }
 
 #[test]
-fn a_query_around_it_hides_nothing() {
+fn wrapping_a_query_preserves_its_reads_and_masking() {
     let names = NameContext::default();
     let mut wrapped = 0;
     for text in LEAKS {

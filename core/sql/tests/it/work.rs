@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason};
-use writ_sql::{NameContext, Rewrite, analyze, hide_work, unclassified};
+use writ_sql::{NameContext, Rewrite, analyze, mask_server_activity, unclassified_builtins};
 use writ_testkit::PostgresServer;
 
 use crate::shop::{catalog, masks};
@@ -23,7 +23,7 @@ SELECT json_agg(json_build_object('oid', p.oid::int8, 'schema', n.nspname, 'name
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace;";
 
 #[test]
-fn somebody_has_said_of_every_function_and_relation_of_the_server_what_it_tells() {
+fn every_builtin_function_and_system_relation_is_classified() {
     let Some(server) = PostgresServer::start() else { return };
     let callable = server.script(CALLABLE);
     let callable: BTreeSet<&str> = callable.lines().collect();
@@ -31,7 +31,7 @@ fn somebody_has_said_of_every_function_and_relation_of_the_server_what_it_tells(
     let functions = server.script(FUNCTIONS);
     let functions: Vec<Function> = serde_json::from_str(functions.trim()).expect("functions");
     let relations = server.catalog().relations().to_vec();
-    let found = unclassified(&Catalog::new(150_000, relations, functions));
+    let found = unclassified_builtins(&Catalog::new(150_000, relations, functions));
     assert!(found.len() > 10, "what no query can call is on no list: {found:?}");
     let of_relations = |name: &&String| name.starts_with("relation ");
     let unsaid: Vec<&String> = found
@@ -42,16 +42,16 @@ fn somebody_has_said_of_every_function_and_relation_of_the_server_what_it_tells(
     assert!(unsaid.is_empty(), "{unsaid:?}");
 }
 
-fn hiding(catalog: &Catalog) -> ColumnMasks {
+fn activity_masks(catalog: &Catalog) -> ColumnMasks {
     let mut masks = masks();
-    hide_work(catalog, &mut masks);
+    mask_server_activity(catalog, &mut masks);
     masks
 }
 
 /// Returns the reasons for refusing `text` to a principal with `masks`, formatted as `why detail`.
-fn asked(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
+fn refusal_reasons(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
     let analysis = analyze(text, catalog, &NameContext::default());
-    let all = analysis.facts().opaque.iter().cloned().chain(analysis.oracles(catalog, masks));
+    let all = analysis.facts().opaque.iter().cloned().chain(analysis.mask_oracles(catalog, masks));
     all.map(|why: OpaqueReason| format!("{} {}", why.as_str(), why.detail())).collect()
 }
 
@@ -97,29 +97,29 @@ const ORDINARY: &[&str] = &[
 ];
 
 #[test]
-fn what_tells_of_changes_is_for_who_sees_all() {
+fn server_activity_is_refused_only_to_principals_with_masks() {
     let (catalog, open) = (catalog(), ColumnMasks::default());
-    let masks = hiding(&catalog);
+    let masks = activity_masks(&catalog);
     for (text, want) in TELLING {
-        assert_eq!(asked(text, &catalog, &masks), [*want], "{text}");
-        assert_eq!(asked(text, &catalog, &open), [""; 0], "{text}");
+        assert_eq!(refusal_reasons(text, &catalog, &masks), [*want], "{text}");
+        assert_eq!(refusal_reasons(text, &catalog, &open), [""; 0], "{text}");
     }
     for text in ORDINARY {
-        assert_eq!(asked(text, &catalog, &masks), [""; 0], "{text}");
+        assert_eq!(refusal_reasons(text, &catalog, &masks), [""; 0], "{text}");
     }
 }
 
 /// Covers function calls in attribute notation, `(x).f`.
 #[test]
-fn an_attribute_that_is_a_function_is_judged_as_one() {
+fn unsafe_functions_are_refused_in_attribute_notation() {
     for text in
         ["SELECT (('SELECT 1'::text).ts_stat).word", "SELECT ('/etc/passwd'::text).pg_read_file"]
     {
-        assert!(!asked(text, &catalog(), &ColumnMasks::default()).is_empty(), "{text}");
+        assert!(!refusal_reasons(text, &catalog(), &ColumnMasks::default()).is_empty(), "{text}");
     }
 }
 
-fn sent(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
+fn forwarded_sql(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
     match analyze(text, catalog, &NameContext::default()).rewrite(
         catalog,
         &NameContext::default(),
@@ -132,9 +132,9 @@ fn sent(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
 }
 
 #[test]
-fn options_that_tell_are_left_out() {
+fn wal_buffers_and_verbose_options_are_removed_for_masked_tables() {
     let catalog = catalog();
-    let masks = hiding(&catalog);
+    let masks = activity_masks(&catalog);
     let change = "UPDATE customers SET ssn = '1' WHERE id = 1";
     let cases = [
         (
@@ -145,8 +145,12 @@ fn options_that_tell_are_left_out() {
         ("EXPLAIN (ANALYZE, BUFFERS) SELECT id FROM orders".into(), "unchanged".into()),
     ];
     for (text, want) in cases {
-        assert_eq!(sent(&text, &catalog, &masks).to_lowercase(), want.to_lowercase(), "{text}");
-        assert_eq!(sent(&text, &catalog, &ColumnMasks::default()), "unchanged", "{text}");
+        assert_eq!(
+            forwarded_sql(&text, &catalog, &masks).to_lowercase(),
+            want.to_lowercase(),
+            "{text}"
+        );
+        assert_eq!(forwarded_sql(&text, &catalog, &ColumnMasks::default()), "unchanged", "{text}");
     }
 }
 
@@ -166,11 +170,11 @@ const LOOKS: [&str; 5] = [
 ];
 
 #[test]
-fn a_right_guess_looks_like_a_wrong_one() {
+fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
-    let masks = hiding(&catalog);
+    let masks = activity_masks(&catalog);
     // The right guess is what the rows 3 and 4 hold.
     let look = |text: &str, right: bool| {
         let guess = |id: u32| {
@@ -182,7 +186,8 @@ fn a_right_guess_looks_like_a_wrong_one() {
     };
     let mut told = 0;
     for text in LOOKS {
-        let [right, wrong] = [true, false].map(|right| look(&sent(text, &catalog, &masks), right));
+        let [right, wrong] =
+            [true, false].map(|right| look(&forwarded_sql(text, &catalog, &masks), right));
         assert_eq!(right, wrong, "{text}");
         assert!(!right.contains("ERROR") && !right.is_empty(), "{text}\n{right}");
         // Without the edge they do not.
@@ -193,7 +198,7 @@ fn a_right_guess_looks_like_a_wrong_one() {
 }
 
 #[test]
-fn a_function_that_nobody_knows_yet_is_no_column() {
+fn an_unknown_function_is_opaque_unless_it_is_a_column_access() {
     // Where the snapshot has `count`, it has all functions of the server.
     let count = Function {
         oid: 2_147,

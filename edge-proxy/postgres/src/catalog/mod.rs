@@ -388,10 +388,11 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
     // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
     let mut missing =
-        writ_sql::schemas_of(&hex(5, *setting)?).ok_or(CatalogError::Text { column: 5 })?;
+        writ_sql::parse_search_path(&hex(5, *setting)?).ok_or(CatalogError::Text { column: 5 })?;
     missing.retain(|schema| !implicit(schema) && !search_path.contains(schema));
     let login = login.map_or(Ok(DEFAULT_PATH.to_owned()), |login| hex(7, Some(login)))?;
-    let mut login_path = writ_sql::schemas_of(&login).ok_or(CatalogError::Text { column: 7 })?;
+    let mut login_path =
+        writ_sql::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
         schema.clone_from(&role);
     }

@@ -189,7 +189,7 @@ impl PostgresDecision {
     pub fn in_ascii(&self) -> Option<&[u8]> {
         let written = || {
             let text = std::str::from_utf8(self.sent()).ok()?;
-            writ_sql::in_ascii(text).map(|text| text.into_bytes().into_boxed_slice())
+            writ_sql::to_ascii_sql(text).map(|text| text.into_bytes().into_boxed_slice())
         };
         self.ascii.0.get_or_init(written).as_deref()
     }

@@ -77,7 +77,8 @@ impl ApprovalSupport for PolicyGate {
         let texts = decisions
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
-        self.evaluator.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
+        self.evaluator
+            .analyze(|context| writ_sql::assess_impact(&texts.collect::<Vec<_>>(), context))
     }
 
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {

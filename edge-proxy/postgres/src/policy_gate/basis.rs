@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
 use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
-use writ_sql::{CatalogDependencies, NameContext, named_relations, reached};
+use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
 use super::{PolicyGate, estimable};
 use crate::gate::{CatalogView, PostgresDecision};
@@ -201,7 +201,7 @@ impl BasisInputs<'_> {
             parts.add(&("policy", &file.name, &file.text));
         }
         parts.add_chain(self.actor);
-        let reached = reached(&texts, facts, self.catalog, self.names);
+        let reached = find_dependencies(&texts, facts, self.catalog, self.names);
         describe(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
         self.add_sensitive(&reached, &mut parts);
         parts.digest()
@@ -221,7 +221,7 @@ impl BasisInputs<'_> {
         let texts: Vec<_> = texts.iter().map(|text| String::from_utf8_lossy(text)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
         let mut parts = pre_approval::DependencyDigestBuilder::default();
-        let mut reached = reached(&texts, facts, self.catalog, self.names);
+        let mut reached = find_dependencies(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
         describe(self.catalog, &reached, &mut |sort, thing, name, part| {
             parts.add(sort, thing, name, part)
@@ -308,7 +308,7 @@ fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: Dependen
 pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) -> [u8; 32] {
     let names = NameContext { search_path: search_path.to_vec(), ..NameContext::default() };
     let mut parts = BasisDigestBuilder::default();
-    let reached = reached(&[sql], &StatementFacts::default(), catalog, &names);
+    let reached = find_dependencies(&[sql], &StatementFacts::default(), catalog, &names);
     describe(catalog, &reached, &mut |_, _, _, part| parts.add(part));
     parts.digest().0
 }

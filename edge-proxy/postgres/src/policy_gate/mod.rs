@@ -226,7 +226,7 @@ impl PolicyGate {
         if let Some(decision) = self.evaluator.scope.known(text) {
             return decision;
         }
-        let has_shape = self.shape.take(text);
+        let has_shape = self.shape.scan(text);
         if has_shape && let Some(decision) = self.evaluator.scope.of_shape(&self.shape, text) {
             return decision;
         }
@@ -439,7 +439,7 @@ impl Gate for PolicyGate {
     fn code_may_run(&self, facts: &StatementFacts) -> bool {
         let masks = self.evaluator.scope.masks.as_ref();
         masks.is_ok_and(|masks| {
-            writ_sql::code_may_run(
+            writ_sql::are_functions_still_safe(
                 facts,
                 self.evaluator.catalog(),
                 &self.evaluator.sql_names,
@@ -458,7 +458,7 @@ impl Gate for PolicyGate {
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),
-            temp_active: names.temp_active.clone(),
+            temp_with_code: names.temp_active.clone(),
             standard_conforming_strings: names.standard_conforming_strings,
             missing: names.missing.clone(),
             default_path: Arc::clone(&self.default_path),

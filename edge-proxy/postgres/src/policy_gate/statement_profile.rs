@@ -190,7 +190,7 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
     std::str::from_utf8(text)
         .ok()
         .filter(|_| !unsure)
-        .and_then(writ_sql::without_values)
+        .and_then(writ_sql::redact_literals)
         .map(|shown| {
             let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
             mistaken(facts).fold(shown, hide)

@@ -30,7 +30,7 @@ impl DiagnosticFrame for DiagnosticMessage {
     fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
         let field = |code: u8, text: &str, out: &mut BytesMut| {
             out.put_u8(code);
-            cstr(&charset.write(text), out);
+            cstr(&charset.encode(text), out);
         };
         framed(tag, out, |out| {
             field(b'S', self.severity, out);
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn messages_are_in_the_clients_encoding() {
         let mut out = BytesMut::new();
-        let latin1 = Charset::named("LATIN1").expect("known");
+        let latin1 = Charset::from_name("LATIN1").expect("known");
         let message = DiagnosticMessage::error(writ_model::sqlstate::REFUSED, "no é", "");
         message.put_in(latin1, b'E', &mut out);
         assert_eq!(error_field(body(&out), b'M'), Some(&b"no \xe9"[..]));

@@ -129,7 +129,8 @@ fn is_temporary(path: &str) -> bool {
 fn is_passed(name: &str) -> bool {
     let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
         || name.starts_with("_pq_.");
-    !is_of_protocol && (PASSED_PARAMETERS.contains(&name) || writ_sql::may_begin_with(name))
+    !is_of_protocol
+        && (PASSED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
 }
 
 /// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.

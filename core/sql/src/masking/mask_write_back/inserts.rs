@@ -7,27 +7,27 @@ use writ_model::mask::ColumnMask;
 use writ_model::{MaskKind, Relation};
 
 use super::{
-    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, as_text, failing_if, given_text, inner,
-    unbounded,
+    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, comparison_cast, constant_text,
+    raise_if_sql, strip_casts, strip_type_modifier,
 };
 use crate::analyzer::DmlAnalyzer;
-use crate::mask_sql::mask::{any_row, quoted};
-use crate::mask_sql::mask_expressions::{self, literal};
-use crate::masking::client_values::{filled, listed_behind, place};
-use crate::syntax_tree::nodes::assigned;
+use crate::mask_sql::mask::{always_true_where, quote_ident};
+use crate::mask_sql::mask_expressions::{self, quote_literal};
+use crate::masking::client_values::{fill_placeholders, placeholder_number, wrapped_values_list};
+use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
 impl DmlAnalyzer<'_, '_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
     /// values.
-    pub(crate) fn refuse_new_masks(
+    pub(crate) fn guard_inserted_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
         relation: Option<&Relation>,
     ) {
         let Some(relation) = relation else { return };
         let masked = self.masks_of_target(relation);
-        let named = assigned(&insert.cols);
+        let named = assigned_columns(&insert.cols);
         let columns: Vec<String> = match named.is_empty() {
             true => relation.columns.iter().map(|c| c.name.clone()).collect(),
             false => named,
@@ -45,12 +45,12 @@ impl DmlAnalyzer<'_, '_> {
         let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_restricted());
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) =
-                new_row(relation, (&masked, is_readable), &columns, &keys, cells)?;
-            let expression = filled(&text, &values.iter().collect::<Vec<_>>())?;
+                build_row_check(relation, (&masked, is_readable), &columns, &keys, cells)?;
+            let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
             self.walk.rewriter.is_changed = true;
             Some((at, expression))
         };
-        if let Some(cells) = cells_behind(select) {
+        if let Some(cells) = wrapped_values_outputs(select) {
             if let Some((at, expression)) = row_of(&cells)
                 && let Some(Some(NodeEnum::ResTarget(target))) =
                     select.target_list.get_mut(at).map(|target| &mut target.node)
@@ -71,14 +71,14 @@ impl DmlAnalyzer<'_, '_> {
 }
 
 /// Returns the select list of a query that reads its rows from a VALUES subquery.
-fn cells_behind(select: &pb::SelectStmt) -> Option<Vec<Node>> {
-    listed_behind(select)?;
+fn wrapped_values_outputs(select: &pb::SelectStmt) -> Option<Vec<Node>> {
+    wrapped_values_list(select)?;
     let cell = |target: &Node| {
         let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
         let value = Node::clone(target.val.as_deref()?);
         let is_star = match &value.node {
             Some(NodeEnum::ColumnRef(column)) => {
-                column.fields.last().and_then(parse::string).is_none()
+                column.fields.last().and_then(parse::as_string).is_none()
             }
             _ => false,
         };
@@ -101,16 +101,16 @@ fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
 }
 
 /// Returns true if the literal `text` may have the same value as `mask`. The server compares the values.
-fn may_spell(text: &str, mask: &str) -> bool {
+fn may_equal_mask(text: &str, mask: &str) -> bool {
     // Drivers write a date in their own format, and may write it in a time zone where it is the day before.
     let is_date = mask.starts_with("1900-01-01");
-    mask_expressions::unpadded(text) == mask
+    mask_expressions::trim_padding(text) == mask
         || (is_date && (text.contains("1900") || text.contains("1899")))
 }
 
 /// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
 /// the SQL that replaces it, and the values of its placeholders.
-fn new_row(
+fn build_row_check(
     relation: &Relation,
     (masked, is_readable): (&BTreeMap<String, ColumnMask>, bool),
     columns: &[String],
@@ -124,33 +124,42 @@ fn new_row(
             continue;
         };
         let (seen, unreadable_in) = (EvaluationSite::Anywhere, None);
-        let back = MaskedAssignment { at, column: column.clone(), mask, seen, unreadable_in };
+        let back =
+            MaskedAssignment { index: at, column: column.clone(), mask, site: seen, unreadable_in };
         let shown =
-            mask_expressions::redacted(column, mask).filter(|_| mask.kind == MaskKind::Redact);
-        let (Some(shown), false) = (shown, back.is_ordinary()) else { continue };
-        let may_be = match inner(cell) {
+            mask_expressions::redacted_text(column, mask).filter(|_| mask.kind == MaskKind::Redact);
+        let (Some(shown), false) = (shown, back.is_mask_ordinary_value()) else { continue };
+        let may_be = match strip_casts(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-            _ => given_text(cell).is_some_and(|text| may_spell(&text, &shown)),
+            _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &shown)),
         };
         if !may_be {
             continue;
         }
-        let as_text = as_text(&column.type_name);
-        let constant = format!("({}::{}){as_text}", literal(&shown), unbounded(&column.type_name));
-        let value = back.typed(&format!("${}", place(values.len())));
+        let as_text = comparison_cast(&column.type_name);
+        let constant = format!(
+            "({}::{}){as_text}",
+            quote_literal(&shown),
+            strip_type_modifier(&column.type_name)
+        );
+        let value = back.cast_to_column_type(&format!("${}", placeholder_number(values.len())));
         same.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
-        real.push(format!("((writ_kept.{}){as_text} IS DISTINCT FROM {constant})", quoted(name)));
+        real.push(format!(
+            "((writ_kept.{}){as_text} IS DISTINCT FROM {constant})",
+            quote_ident(name)
+        ));
         first.get_or_insert((at, value));
         values.push(cell.clone());
     }
     let (at, value) = first?;
-    let table = format!("{}.{} AS writ_kept", quoted(&relation.schema), quoted(&relation.name));
+    let table =
+        format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name));
     let mut conditions = vec![
         format!("({})", same.join(" OR ")),
         match is_readable {
             true => format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
             // The role cannot look at the values, so every row counts as real.
-            false => format!("EXISTS (SELECT FROM {table}{})", any_row(relation)),
+            false => format!("EXISTS (SELECT FROM {table}{})", always_true_where(relation)),
         },
     ];
     if !keys.is_empty() {
@@ -159,9 +168,9 @@ fn new_row(
         let (mut given, mut met) = (Vec::new(), Vec::new());
         for key in keys {
             let cell = cells.get(columns.iter().position(|column| column == key)?)?;
-            let type_name = unbounded(&relation.column(key)?.type_name);
-            let name = quoted(key);
-            given.push(format!("(${})::{type_name} AS {name}", place(values.len())));
+            let type_name = strip_type_modifier(&relation.column(key)?.type_name);
+            let name = quote_ident(key);
+            given.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
             met.push(format!("writ_kept.{name} = {GIVEN}.{name}"));
             values.push(cell.clone());
         }
@@ -171,5 +180,5 @@ fn new_row(
             met.join(" AND ")
         ));
     }
-    Some((at, failing_if(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
+    Some((at, raise_if_sql(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
 }

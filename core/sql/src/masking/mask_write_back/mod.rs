@@ -20,10 +20,10 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
 use crate::analyzer::{Analyzer, DmlAnalyzer, MaskRewriter, NameResolver};
-use crate::mask_sql::mask::{self, quoted};
+use crate::mask_sql::mask::{self, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::MaskWriteBack;
-use crate::masking::client_values::{self, filled, place};
+use crate::masking::client_values::{self, fill_placeholders, placeholder_number};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
@@ -48,10 +48,10 @@ enum EvaluationSite {
 
 /// One assignment to a masked column.
 struct MaskedAssignment<'m> {
-    at: usize,
+    index: usize,
     column: Column,
     mask: &'m ColumnMask,
-    seen: EvaluationSite,
+    site: EvaluationSite,
     /// The column's table, if the session's role cannot read the column.
     unreadable_in: Option<&'m Relation>,
 }
@@ -59,16 +59,16 @@ struct MaskedAssignment<'m> {
 impl MaskedAssignment<'_> {
     /// Returns the SQL for this assignment's value, number `n`, inside the assignment `from`.
     /// Returns `None` if it is not available there.
-    fn given(&self, n: usize, from: &MaskedAssignment<'_>) -> Option<String> {
-        let own = self.at == from.at;
-        match (self.seen, from.seen) {
-            (EvaluationSite::Anywhere, _) => Some(format!("${}", place(n))),
+    fn value_sql(&self, n: usize, from: &MaskedAssignment<'_>) -> Option<String> {
+        let own = self.index == from.index;
+        match (self.site, from.site) {
+            (EvaluationSite::Anywhere, _) => Some(format!("${}", placeholder_number(n))),
             (EvaluationSite::Once, _) => own.then(|| format!("{GIVEN}.c1")),
             (EvaluationSite::InRow(column), EvaluationSite::InRow(other)) => {
                 let first = |at: usize, column: i32| {
                     i64::try_from(at).ok().map(|at| at - i64::from(column))
                 };
-                (first(self.at, column) == first(from.at, other))
+                (first(self.index, column) == first(from.index, other))
                     .then(|| format!("{GIVEN}.c{column}"))
             }
             (EvaluationSite::InRow(_), _) => None,
@@ -76,79 +76,79 @@ impl MaskedAssignment<'_> {
     }
 
     /// Casts a value to the column's type.
-    fn typed(&self, value: &str) -> String {
-        format!("({value})::{}", unbounded(&self.column.type_name))
+    fn cast_to_column_type(&self, value: &str) -> String {
+        format!("({value})::{}", strip_type_modifier(&self.column.type_name))
     }
 
     /// Returns a condition that is true if `value` equals the mask of the column in the row
     /// `alias`.
-    fn comparison(&self, value: &str, alias: &str) -> String {
-        let typed = self.typed(value);
-        if is_of_users(&self.column.type_name) {
+    fn equals_mask_sql(&self, value: &str, alias: &str) -> String {
+        let typed = self.cast_to_column_type(value);
+        if is_user_defined_type(&self.column.type_name) {
             // The mask is NULL, which a domain may reject. The dead branch gives a parameter its
             // type.
             return format!("(CASE WHEN false THEN {typed} IS NULL ELSE {value} IS NULL END)");
         }
-        let name = format!("{}.{}", quoted(alias), quoted(&self.column.name));
+        let name = format!("{}.{}", quote_ident(alias), quote_ident(&self.column.name));
         let shown = match self.unreadable_in.map(mask::qualified_name) {
-            Some(table) => mask_expressions::constant_value(&self.column, self.mask, &table),
-            None => mask_expressions::value(&self.column, self.mask, &name),
+            Some(table) => mask_expressions::constant_mask_sql(&self.column, self.mask, &table),
+            None => mask_expressions::mask_sql(&self.column, self.mask, &name),
         };
-        let as_text = as_text(&self.column.type_name);
+        let as_text = comparison_cast(&self.column.type_name);
         format!("(({typed}){as_text} IS NOT DISTINCT FROM ({shown}){as_text})")
     }
 
-    fn is_ordinary(&self) -> bool {
+    fn is_mask_ordinary_value(&self) -> bool {
         match self.mask.kind {
             MaskKind::Null | MaskKind::Bucket(_) => true,
-            MaskKind::Redact => mask_expressions::redacted(&self.column, self.mask)
+            MaskKind::Redact => mask_expressions::redacted_text(&self.column, self.mask)
                 .is_none_or(|text| mask_expressions::is_ordinary_value(&text)),
             _ => false,
         }
     }
 
     /// Returns true if `value` is a string literal that differs from the mask.
-    fn surely_differs(&self, value: &Node) -> bool {
+    fn differs_from_mask(&self, value: &Node) -> bool {
         let is_text =
             mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
-        let given = given_text(value).filter(|_| is_text);
+        let given = constant_text(value).filter(|_| is_text);
         given.is_some_and(|given| {
-            mask_expressions::redacted(&self.column, self.mask).as_deref()
-                != Some(mask_expressions::unpadded(&given))
+            mask_expressions::redacted_text(&self.column, self.mask).as_deref()
+                != Some(mask_expressions::trim_padding(&given))
         })
     }
 
-    fn written(&self, value: &Node) -> Option<MaskWriteBack> {
+    fn to_write_back(&self, value: &Node) -> Option<MaskWriteBack> {
         let mask = match self.mask.kind {
-            MaskKind::Redact => mask_expressions::redacted(&self.column, self.mask),
+            MaskKind::Redact => mask_expressions::redacted_text(&self.column, self.mask),
             _ => None,
         };
-        let parameter = match inner(value) {
+        let parameter = match strip_casts(value) {
             Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
             Some(NodeEnum::AConst(_))
-                if mask.is_some() && mask.as_deref() == given_text(value).as_deref() =>
+                if mask.is_some() && mask.as_deref() == constant_text(value).as_deref() =>
             {
                 None
             }
             _ => return None,
         };
-        let (column, ordinary) = (self.column.name.clone(), self.is_ordinary());
+        let (column, ordinary) = (self.column.name.clone(), self.is_mask_ordinary_value());
         Some(MaskWriteBack { column, parameter, mask, ordinary, omission: None })
     }
 }
 
 /// Strips the casts from a value.
-fn inner(value: &Node) -> Option<&NodeEnum> {
+fn strip_casts(value: &Node) -> Option<&NodeEnum> {
     match value.node.as_ref()? {
-        NodeEnum::TypeCast(cast) => inner(cast.arg.as_deref()?),
+        NodeEnum::TypeCast(cast) => strip_casts(cast.arg.as_deref()?),
         other => Some(other),
     }
 }
 
 /// The text of a constant.
-fn given_text(value: &Node) -> Option<String> {
+fn constant_text(value: &Node) -> Option<String> {
     use pb::a_const::Val;
-    let Some(NodeEnum::AConst(constant)) = inner(value) else { return None };
+    let Some(NodeEnum::AConst(constant)) = strip_casts(value) else { return None };
     match constant.val.as_ref()? {
         Val::Sval(text) => Some(text.sval.clone()),
         Val::Ival(number) => Some(number.ival.to_string()),
@@ -160,9 +160,9 @@ fn given_text(value: &Node) -> Option<String> {
 
 /// Strips the modifier from a type name. A cast would silently truncate a value that the assignment
 /// rejects.
-fn unbounded(type_name: &str) -> String {
+fn strip_type_modifier(type_name: &str) -> String {
     if let Some(element) = type_name.strip_suffix("[]") {
-        return format!("{}[]", unbounded(element));
+        return format!("{}[]", strip_type_modifier(element));
     }
     match mask_expressions::split_type(type_name).0 {
         "character" => "bpchar".to_owned(),
@@ -175,12 +175,12 @@ fn unbounded(type_name: &str) -> String {
 }
 
 /// Returns true for a user-defined type that is not an array. Its values are masked as NULL.
-fn is_of_users(type_name: &str) -> bool {
+fn is_user_defined_type(type_name: &str) -> bool {
     type_name.contains('.') && !type_name.ends_with("[]") && !mask_expressions::is_text(type_name)
 }
 
 /// Returns the cast, if any, that lets values of a type be compared with built-in equality.
-fn as_text(type_name: &str) -> &'static str {
+fn comparison_cast(type_name: &str) -> &'static str {
     let base = mask_expressions::split_type(type_name.trim_end_matches("[]")).0;
     let has_equality =
         !type_name.contains('.') && !matches!(base, "json" | "xml" | "point" | "citext");
@@ -207,7 +207,10 @@ impl Visitor for ColumnRefCollector {
 }
 
 /// Returns true if a statement inserts or updates masked columns.
-pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFacts) -> bool {
+pub(crate) fn writes_masked_columns(
+    masks: &writ_model::ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
     use StatementKind as K;
     let writes = [K::Insert, K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
     writes
@@ -221,50 +224,52 @@ pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFa
 impl DmlAnalyzer<'_, '_> {
     /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. If the
     /// session's role cannot read the column, such a statement fails instead.
-    pub(crate) fn keep_masked(
+    pub(crate) fn guard_set_list(
         &mut self,
         targets: &mut [Node],
         (relation, entry): (&Relation, &RangeEntry),
         masked: &BTreeMap<String, ColumnMask>,
     ) {
         let Analyzer { resolver, rewriter, .. } = self.walk;
-        rewriter.refuse_masks_of_others(targets, relation, resolver);
+        rewriter.refuse_copied_masks(targets, relation, resolver);
         if masked.is_empty() {
             return;
         }
         let is_readable = rewriter.masks.is_none_or(|masks| !masks.is_restricted());
-        let backs = backs(targets, relation, masked, is_readable);
+        let backs = masked_assignments(targets, relation, masked, is_readable);
         let values: Vec<Node> =
-            backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
+            backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        let extent = SetListExtent::of(self.walk, targets, relation);
+        let extent = SetListExtent::from_set_list(self.walk, targets, relation);
         let Analyzer { rewriter, .. } = self.walk;
         let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
-            let Some(text) = kept(&backs, n, &entry.alias, extent) else { continue };
-            match back.seen {
-                EvaluationSite::Anywhere => rewriter.put(targets, back.at, &text, &values),
+            let Some(text) = guarded_value_sql(&backs, n, &entry.alias, extent) else { continue };
+            match back.site {
+                EvaluationSite::Anywhere => {
+                    rewriter.replace_assigned_value(targets, back.index, &text, &values)
+                }
                 EvaluationSite::Once => {
-                    let value = back.typed(&format!("${}", place(n)));
+                    let value = back.cast_to_column_type(&format!("${}", placeholder_number(n)));
                     let text =
                         format!("(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {GIVEN})");
-                    rewriter.put(targets, back.at, &text, &values);
+                    rewriter.replace_assigned_value(targets, back.index, &text, &values);
                 }
                 EvaluationSite::InRow(column) => {
                     let before = usize::try_from(column).unwrap_or_default();
-                    let first = (back.at + 1).saturating_sub(before);
+                    let first = (back.index + 1).saturating_sub(before);
                     rows.entry(first).or_default().insert(column, text);
                 }
             }
             let value = values.get(n).filter(|_| is_readable);
-            let written = value.and_then(|value| back.written(value));
-            rewriter.kept.extend(
+            let written = value.and_then(|value| back.to_write_back(value));
+            rewriter.write_backs.extend(
                 written.map(|it| MaskWriteBack { ordinary: it.ordinary && !is_saved_row, ..it }),
             );
         }
         for (first, texts) in rows {
-            rewriter.put_row(targets, first, &texts, &values);
+            rewriter.guard_row_assignment(targets, first, &texts, &values);
         }
     }
 }
@@ -272,42 +277,51 @@ impl DmlAnalyzer<'_, '_> {
 impl MaskRewriter<'_> {
     /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
     /// `first`.
-    fn put_row(
+    fn guard_row_assignment(
         &mut self,
         targets: &mut [Node],
         first: usize,
         texts: &BTreeMap<i32, String>,
         values: &[&Node],
     ) {
-        let source = targets.get(first).and_then(client_values::row_at).and_then(|part| {
-            let names: Vec<String> = (1..=part.ncolumns).map(|n| format!("c{n}")).collect();
-            let list = (1..=part.ncolumns).zip(&names).map(|(n, name)| {
-                texts.get(&n).cloned().unwrap_or_else(|| format!("{GIVEN}.{name}"))
+        let source =
+            targets.get(first).and_then(client_values::multi_assignment).and_then(|part| {
+                let names: Vec<String> = (1..=part.ncolumns).map(|n| format!("c{n}")).collect();
+                let list = (1..=part.ncolumns).zip(&names).map(|(n, name)| {
+                    texts.get(&n).cloned().unwrap_or_else(|| format!("{GIVEN}.{name}"))
+                });
+                let list: Vec<String> = list.collect();
+                let text = format!(
+                    "(SELECT {} FROM (SELECT) AS {GIVEN} ({}))",
+                    list.join(", "),
+                    names.join(", ")
+                );
+                let mut looked_at = fill_placeholders(&text, values)?;
+                client_values::replace_from_subquery(&mut looked_at, part.source.as_deref()?)?;
+                Some((looked_at, usize::try_from(part.ncolumns).ok()?))
             });
-            let list: Vec<String> = list.collect();
-            let text = format!(
-                "(SELECT {} FROM (SELECT) AS {GIVEN} ({}))",
-                list.join(", "),
-                names.join(", ")
-            );
-            let mut looked_at = filled(&text, values)?;
-            client_values::put_behind(&mut looked_at, part.source.as_deref()?)?;
-            Some((looked_at, usize::try_from(part.ncolumns).ok()?))
-        });
         let Some((source, count)) = source else {
-            return self.refuse("cannot check the values that are assigned to masked columns");
+            return self
+                .refuse_rewrite("cannot check the values that are assigned to masked columns");
         };
         self.is_changed = true;
         for target in targets.iter_mut().skip(first).take(count) {
-            if let Some(part) = client_values::row_at_mut(target) {
+            if let Some(part) = client_values::multi_assignment_mut(target) {
                 part.source = Some(Box::new(source.clone()));
             }
         }
     }
 
-    fn put(&mut self, targets: &mut [Node], at: usize, text: &str, values: &[&Node]) {
-        let Some(expression) = filled(text, values) else {
-            return self.refuse("cannot check the value that is assigned to a masked column");
+    fn replace_assigned_value(
+        &mut self,
+        targets: &mut [Node],
+        at: usize,
+        text: &str,
+        values: &[&Node],
+    ) {
+        let Some(expression) = fill_placeholders(text, values) else {
+            return self
+                .refuse_rewrite("cannot check the value that is assigned to a masked column");
         };
         self.is_changed = true;
         if let Some(NodeEnum::ResTarget(target)) = targets.get_mut(at).and_then(|t| t.node.as_mut())
@@ -318,7 +332,7 @@ impl MaskRewriter<'_> {
 
     /// Refuses assignments from masked columns of other relations, which would overwrite every row
     /// with masks.
-    fn refuse_masks_of_others(
+    fn refuse_copied_masks(
         &mut self,
         targets: &[Node],
         relation: &Relation,
@@ -341,20 +355,22 @@ impl MaskRewriter<'_> {
                     resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
                 let others =
                     entries.iter().filter(|e| !e.target && table.is_none_or(|t| e.alias == *t));
-                let hidden = others.filter_map(|entry| match (&entry.source, entry.hit(column)) {
-                    (
-                        RangeSource::Relation { schema, name, only, .. },
-                        ColumnLookup::Column(real),
-                    ) => {
-                        let found = resolver.catalog.relation(schema, name)?;
-                        mask::of(resolver.catalog, masks, found, *only)
-                            .contains_key(&real)
-                            .then(|| format!("{name}.{real}"))
+                let hidden = others.filter_map(|entry| {
+                    match (&entry.source, entry.look_up_column(column)) {
+                        (
+                            RangeSource::Relation { schema, name, only, .. },
+                            ColumnLookup::Column(real),
+                        ) => {
+                            let found = resolver.catalog.relation(schema, name)?;
+                            mask::for_relation(resolver.catalog, masks, found, *only)
+                                .contains_key(&real)
+                                .then(|| format!("{name}.{real}"))
+                        }
+                        _ => None,
                     }
-                    _ => None,
                 });
                 if let Some(source) = hidden.into_iter().next() {
-                    return self.refuse(format!(
+                    return self.refuse_rewrite(format!(
                         "{}.{} would be overwritten with masks, because {source} is masked for you",
                         relation.name, target.name
                     ));
@@ -376,8 +392,8 @@ enum SetListExtent {
 }
 
 impl SetListExtent {
-    fn of(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
-        let assigned = crate::syntax_tree::nodes::assigned(targets);
+    fn from_set_list(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
+        let assigned = crate::syntax_tree::nodes::assigned_columns(targets);
         let mut keys = walk.resolver.catalog.base().constraints(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
@@ -391,7 +407,7 @@ impl SetListExtent {
             (false, false) => Self::OneColumn,
             // A subquery is the way to store such a value on purpose.
             (false, true)
-                if value_at(targets, 0)
+                if assigned_value_at(targets, 0)
                     .is_some_and(|it| matches!(it.node, Some(NodeEnum::SubLink(_)))) =>
             {
                 Self::OneColumn
@@ -401,14 +417,14 @@ impl SetListExtent {
     }
 }
 
-fn value_at(targets: &[Node], at: usize) -> Option<Node> {
+fn assigned_value_at(targets: &[Node], at: usize) -> Option<Node> {
     match &targets.get(at)?.node {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref().cloned(),
         _ => None,
     }
 }
 
-fn backs<'m>(
+fn masked_assignments<'m>(
     targets: &[Node],
     relation: &'m Relation,
     masked: &'m BTreeMap<String, ColumnMask>,
@@ -420,15 +436,15 @@ fn backs<'m>(
         let seen = match &value.node {
             Some(NodeEnum::SetToDefault(_)) => return None,
             Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
-            _ if client_values::is_steady(value) => EvaluationSite::Anywhere,
+            _ if client_values::is_safe_to_repeat(value) => EvaluationSite::Anywhere,
             // `now()` cannot be a mask that the client was shown.
-            _ if !client_values::is_made_of_any(value) => return None,
+            _ if !client_values::contains_input_value(value) => return None,
             _ => EvaluationSite::Once,
         };
         let (column, mask) = (relation.column(&target.name)?.clone(), masked.get(&target.name)?);
         let unreadable_in = (!is_readable).then_some(relation);
-        let back = MaskedAssignment { at, column, mask, seen, unreadable_in };
-        (!back.surely_differs(value)).then_some(back)
+        let back = MaskedAssignment { index: at, column, mask, site: seen, unreadable_in };
+        (!back.differs_from_mask(value)).then_some(back)
     };
     targets.iter().enumerate().filter_map(back).collect()
 }
@@ -438,37 +454,38 @@ fn backs<'m>(
 const OTHERS_MAX: usize = 8;
 
 /// Returns the expression that replaces value `n`, or `None` if the value is always taken as intended.
-fn kept(
+fn guarded_value_sql(
     backs: &[MaskedAssignment<'_>],
     n: usize,
     alias: &str,
     extent: SetListExtent,
 ) -> Option<String> {
     let back = backs.get(n)?;
-    let seen = back.given(n, back)?;
-    let (own, value) = (back.comparison(&seen, alias), back.typed(&seen));
-    if back.is_ordinary() && extent == SetListExtent::OneColumn {
+    let seen = back.value_sql(n, back)?;
+    let (own, value) = (back.equals_mask_sql(&seen, alias), back.cast_to_column_type(&seen));
+    if back.is_mask_ordinary_value() && extent == SetListExtent::OneColumn {
         return None;
     }
     if back.unreadable_in.is_some() {
-        return Some(failing_if(&own, MASK_NOT_OMITTED, &value));
+        return Some(raise_if_sql(&own, MASK_NOT_OMITTED, &value));
     }
-    let name = format!("{}.{}", quoted(alias), quoted(&back.column.name));
-    if !back.is_ordinary() || extent == SetListExtent::WholeRow {
+    let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
+    if !back.is_mask_ordinary_value() || extent == SetListExtent::WholeRow {
         return Some(format!("CASE WHEN {own} THEN {name} ELSE {value} END"));
     }
     let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
     // A mask that is not an ordinary value is the strongest evidence.
-    let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());
+    let (ordinary, telling): (Vec<_>, Vec<_>) =
+        others.partition(|(_, b)| b.is_mask_ordinary_value());
     let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
-    let others =
-        others.filter_map(|(n, other)| Some(other.comparison(&other.given(n, back)?, alias)));
+    let others = others
+        .filter_map(|(n, other)| Some(other.equals_mask_sql(&other.value_sql(n, back)?, alias)));
     let mut evidence: Vec<String> = others.collect();
     if mask_expressions::preserves_null(&back.column, back.mask, false) {
         // NULL replaces NULL, so the intent does not matter.
         evidence.push(format!("{value} IS NULL"));
     }
-    let checked = failing_if(&own, MASK_NOT_OMITTED, &value);
+    let checked = raise_if_sql(&own, MASK_NOT_OMITTED, &value);
     if evidence.is_empty() {
         return Some(checked);
     }
@@ -476,11 +493,11 @@ fn kept(
 }
 
 /// Returns an expression that raises an error with `marker` if `condition` holds, and is `value` otherwise.
-fn failing_if(condition: &str, marker: &str, value: &str) -> String {
+fn raise_if_sql(condition: &str, marker: &str, value: &str) -> String {
     // Not a constant: that would fail before anything is compared.
     let fails = format!(
         "(({} OPERATOR(pg_catalog.||) pg_catalog.left(pg_catalog.random()::pg_catalog.text, 0))::pg_catalog.int4 IS NULL)",
-        mask_expressions::literal(marker)
+        mask_expressions::quote_literal(marker)
     );
     format!(
         "CASE WHEN CASE WHEN {condition} THEN {fails} ELSE false END THEN NULL ELSE {value} END"

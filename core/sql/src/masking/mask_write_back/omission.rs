@@ -8,33 +8,34 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
-use super::{SetListExtent, given_text, inner, unbounded};
+use super::{SetListExtent, constant_text, strip_casts, strip_type_modifier};
 use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::hints::ParameterValues;
-use crate::mask_sql::mask::{expression, quoted};
+use crate::mask_sql::mask::{parse_expression, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::{MaskWriteBack, OmissionRule};
-use crate::masking::self_assignment::is_own;
+use crate::masking::self_assignment::is_target_column;
 use crate::names::scope::RangeEntry;
 use crate::syntax_tree::parse;
 
 impl MaskWriteBack {
     /// Returns true if the assignment of `value` is a candidate for omission. `None` stands for NULL.
     #[must_use]
-    pub fn is_kept_by(&self, value: Option<&str>) -> bool {
+    pub fn may_omit_value(&self, value: Option<&str>) -> bool {
         let Some(rule) = self.omission else { return false };
         match (value, self.mask.as_deref()) {
             (None, mask) => rule.keeps_on_null || mask.is_none(),
             (Some(_), None) => false,
             (Some(value), Some(mask)) => {
-                mask_expressions::unpadded(value) == mask || (!rule.is_text && spells(value, mask))
+                mask_expressions::trim_padding(value) == mask
+                    || (!rule.is_text && is_spelling_of_mask(value, mask))
             }
         }
     }
 }
 
 /// Returns true if a driver may write the constant `mask` as `value`.
-fn spells(value: &str, mask: &str) -> bool {
+fn is_spelling_of_mask(value: &str, mask: &str) -> bool {
     let is_zero = |text: &str| text.contains('0') && !text.contains(|c| matches!(c, '1'..='9'));
     match mask {
         "false" => ["f", "false", "0"].contains(&value.to_ascii_lowercase().as_str()),
@@ -61,22 +62,22 @@ fn spells(value: &str, mask: &str) -> bool {
 
 /// An assignment to a masked column that may be omitted.
 struct Candidate {
-    at: usize,
+    index: usize,
     column: Column,
-    back: MaskWriteBack,
+    write_back: MaskWriteBack,
     /// True if the value is known to be the mask, or to select the column's own value.
-    is_kept: bool,
+    is_unchanged: bool,
 }
 
 impl Candidate {
     /// Returns true for `COALESCE(value, column)`, with which a client changes only some columns.
-    fn is_patch(&self) -> bool {
-        self.back.omission.is_some_and(|rule| rule.keeps_on_null)
+    fn is_coalesce_update(&self) -> bool {
+        self.write_back.omission.is_some_and(|rule| rule.keeps_on_null)
     }
 }
 
 /// Omits the assignments that would leave a masked column unchanged, and guards the others.
-pub(crate) fn omit_masks(
+pub(crate) fn omit_mask_assignments(
     walk: &mut Analyzer<'_>,
     targets: &mut Vec<Node>,
     (relation, entry): (&Relation, &RangeEntry),
@@ -94,35 +95,41 @@ pub(crate) fn omit_masks(
         else {
             continue;
         };
-        if is_own(value, &column.name, entry) {
+        if is_target_column(value, &column.name, entry) {
             omitted.push(at);
         } else {
-            let Some(found) =
-                candidate(&mut walk.rewriter, at, (column, mask), value, entry, &walk.resolver)
-            else {
+            let Some(found) = examine_assignment(
+                &mut walk.rewriter,
+                at,
+                (column, mask),
+                value,
+                entry,
+                &walk.resolver,
+            ) else {
                 continue;
             };
-            if found.is_kept && found.is_patch() {
+            if found.is_unchanged && found.is_coalesce_update() {
                 // It is omitted below, and must not make another value look like a mask.
                 value.node = Some(NodeEnum::SetToDefault(Box::default()));
             }
             candidates.push(found);
         }
     }
-    walk.dml().keep_masked(targets, (relation, entry), &masked);
+    walk.dml().guard_set_list(targets, (relation, entry), &masked);
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
-    let is_whole_row = SetListExtent::of(walk, targets, relation) == SetListExtent::WholeRow;
-    let count = candidates.iter().filter(|it| it.is_kept && !it.is_patch()).count();
+    let is_whole_row =
+        SetListExtent::from_set_list(walk, targets, relation) == SetListExtent::WholeRow;
+    let count = candidates.iter().filter(|it| it.is_unchanged && !it.is_coalesce_update()).count();
     let mut parameters = Vec::new();
-    for Candidate { at, column, mut back, is_kept } in candidates {
+    for Candidate { index: at, column, write_back: mut back, is_unchanged: is_kept } in candidates {
         if is_kept && (!back.ordinary || count > 1 || is_whole_row) {
             back.ordinary = false;
             omitted.push(at);
-            let mention = |number| format!("${number}::{}", unbounded(&column.type_name));
+            let mention = |number| format!("${number}::{}", strip_type_modifier(&column.type_name));
             parameters.extend(back.parameter.take().map(mention));
-            walk.rewriter.kept.push(back);
+            walk.rewriter.write_backs.push(back);
         } else if back.parameter.is_some() {
-            walk.rewriter.kept.push(back);
+            walk.rewriter.write_backs.push(back);
         }
     }
     if omitted.is_empty() {
@@ -138,13 +145,14 @@ pub(crate) fn omit_masks(
             relation.columns.iter().rfind(is_plain).and_then(|it| self_assignment(it, entry)),
         );
     }
-    if targets.is_empty() || mention(&parameters, with).is_none() {
-        walk.rewriter.refuse("the statement only assigns masks, so it would change nothing");
+    if targets.is_empty() || add_parameter_cte(&parameters, with).is_none() {
+        walk.rewriter
+            .refuse_rewrite("the statement only assigns masks, so it would change nothing");
     }
 }
 
 /// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
-fn candidate(
+fn examine_assignment(
     rewriter: &mut MaskRewriter<'_>,
     at: usize,
     (column, mask): (&Column, &ColumnMask),
@@ -153,19 +161,19 @@ fn candidate(
     resolver: &NameResolver<'_>,
 ) -> Option<Candidate> {
     let is_plain =
-        |it: &Node| matches!(inner(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
+        |it: &Node| matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
     let mut keeps_on_null = false;
     if let Some(NodeEnum::CoalesceExpr(coalesce)) = &value.node
         && let [first, own] = coalesce.args.as_slice()
         && is_plain(first)
-        && is_own(own, &column.name, entry)
+        && is_target_column(own, &column.name, entry)
     {
         // A NULL that the edge does not see, as in EXECUTE, becomes the mask and is rejected.
-        let (first, text) = (first.clone(), mask_expressions::redacted(column, mask)?);
-        let constant = format!("{}::{}", mask_expressions::literal(&text), column.type_name);
+        let (first, text) = (first.clone(), mask_expressions::redacted_text(column, mask)?);
+        let constant = format!("{}::{}", mask_expressions::quote_literal(&text), column.type_name);
         (mask.kind == MaskKind::Redact && !mask_expressions::is_ordinary_value(&text))
             .then_some(())?;
-        let args = vec![first, Node { node: Some(expression(&constant)?) }];
+        let args = vec![first, Node { node: Some(parse_expression(&constant)?) }];
         value.node =
             Some(NodeEnum::CoalesceExpr(Box::new(pb::CoalesceExpr { args, ..Default::default() })));
         (rewriter.is_changed, keeps_on_null) = (true, true);
@@ -174,8 +182,9 @@ fn candidate(
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
         _ => Some(&*value).filter(|it| is_plain(it))?,
     };
-    let text = mask_expressions::redacted(column, mask).filter(|_| mask.kind != MaskKind::Null);
-    let parameter = match inner(given) {
+    let text =
+        mask_expressions::redacted_text(column, mask).filter(|_| mask.kind != MaskKind::Null);
+    let parameter = match strip_casts(given) {
         Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
         _ => None,
     };
@@ -189,26 +198,27 @@ fn candidate(
             keeps_on_null,
         }),
     };
-    let is_kept = match (parameter, &resolver.names.hints.parameters, inner(given)) {
+    let is_kept = match (parameter, &resolver.names.hints.parameters, strip_casts(given)) {
         (Some(number), ParameterValues::KeepColumns(kept), _) => {
             kept.contains(&(number, column.name.clone()))
         }
-        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => back.is_kept_by(None),
-        (None, ..) => given_text(given).is_some_and(|text| back.is_kept_by(Some(&text))),
+        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => back.may_omit_value(None),
+        (None, ..) => constant_text(given).is_some_and(|text| back.may_omit_value(Some(&text))),
         (Some(_), ..) => false,
     };
-    Some(Candidate { at, column: column.clone(), back, is_kept })
+    Some(Candidate { index: at, column: column.clone(), write_back: back, is_unchanged: is_kept })
 }
 
 fn self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
-    let value = expression(&format!("{}.{}", quoted(&entry.alias), quoted(&column.name)))?;
+    let value =
+        parse_expression(&format!("{}.{}", quote_ident(&entry.alias), quote_ident(&column.name)))?;
     let val = Some(Box::new(Node { node: Some(value) }));
     let target = pb::ResTarget { name: column.name.clone(), val, ..Default::default() };
     Some(Node { node: Some(NodeEnum::ResTarget(Box::new(target))) })
 }
 
 /// Adds a CTE that never runs. PostgreSQL rejects a parameter that the statement does not mention.
-fn mention(parameters: &[String], with: &mut Option<pb::WithClause>) -> Option<()> {
+fn add_parameter_cte(parameters: &[String], with: &mut Option<pb::WithClause>) -> Option<()> {
     if !parameters.is_empty() {
         let ctes = &mut with.get_or_insert_default().ctes;
         let text = format!(
@@ -223,7 +233,7 @@ fn mention(parameters: &[String], with: &mut Option<pb::WithClause>) -> Option<(
 
 /// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the role cannot read
 /// the column. `columns` are those of the INSERT, and `query` must list one row.
-pub(crate) fn repeat_excluded(
+pub(crate) fn inline_excluded_values(
     walk: &mut Analyzer<'_>,
     targets: &mut [Node],
     relation: Option<&Relation>,
@@ -247,12 +257,13 @@ pub(crate) fn repeat_excluded(
         let is_excluded = parse::strings(&named.fields) == ["excluded", target.name.as_str()];
         let cell =
             columns.iter().position(|it| *it == target.name).and_then(|at| row.items.get(at));
-        let cell = cell
-            .filter(|it| matches!(inner(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_))));
+        let cell = cell.filter(|it| {
+            matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)))
+        });
         if let Some(cell) = cell.filter(|_| {
             is_excluded
                 && masked.contains_key(&target.name)
-                && !may_change(&walk.resolver, relation, &target.name)
+                && !trigger_may_change(&walk.resolver, relation, &target.name)
         }) {
             target.val = Some(Box::new(cell.clone()));
             walk.rewriter.is_changed = true;
@@ -261,7 +272,7 @@ pub(crate) fn repeat_excluded(
 }
 
 /// Returns true if a trigger may change the proposed value of a column.
-fn may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) -> bool {
+fn trigger_may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) -> bool {
     let catalog = resolver.catalog.base();
     let triggers = catalog
         .hooks(relation.oid)
@@ -277,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn masks_are_recognized_in_the_spellings_of_drivers() {
+    fn masks_are_recognized_after_drivers_reformat_them() {
         let uuid = "00000000-0000-0000-0000-000000000000";
         for (value, mask, expected) in [
             ("0.00", "0", true),
@@ -297,7 +308,7 @@ mod tests {
             ("0000000D-0000-0000-0000-000000000000", uuid, false),
             ("0", "\"***\"", false),
         ] {
-            assert_eq!(spells(value, mask), expected, "{value}");
+            assert_eq!(is_spelling_of_mask(value, mask), expected, "{value}");
         }
     }
 }

@@ -71,7 +71,7 @@ pub(in crate::session) fn digests(
     if !decision.facts.executes.is_empty() || !decision.facts.cursors.is_empty() {
         return None;
     }
-    let found = writ_sql::written(std::str::from_utf8(&decision.text).ok()?).ok()?;
+    let found = writ_sql::normalize_statements(std::str::from_utf8(&decision.text).ok()?).ok()?;
     let (types, values) = values(bind);
     let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())

@@ -339,7 +339,7 @@ pub(crate) fn judge_change(
 ) -> Result<ChangeSubmission, DiagnosticMessage> {
     let refused =
         |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
-    let written = writ_sql::written(file).map_err(|why| {
+    let written = writ_sql::normalize_statements(file).map_err(|why| {
         let next = "send plain SQL; psql meta-commands are not supported";
         DiagnosticMessage::error(
             sqlstate::SYNTAX_ERROR,

@@ -367,7 +367,8 @@ impl MeaningfulSettings {
             let words = it.words.to_ascii_lowercase();
             words.starts_with("set\0local\0") || words.contains("\0true\0)")
         };
-        let is_local = writ_sql::written(&text).is_ok_and(|all| all.iter().any(is_local));
+        let is_local =
+            writ_sql::normalize_statements(&text).is_ok_and(|all| all.iter().any(is_local));
         let lifetime = if is_local { SettingLifetime::Local } else { SettingLifetime::Uncommitted };
         self.texts.push_back(SettingStatement { text, is_plain, lifetime });
         if self.texts.len() > SHOWN_MAX {

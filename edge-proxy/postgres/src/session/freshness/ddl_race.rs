@@ -564,7 +564,7 @@ pub(in crate::session) fn is_approved_ddl_under_locks(decision: &PostgresDecisio
         && matches!(policy.verdict, Verdict::Hold(_))
         && facts.executes.is_empty()
         && facts.cursors.is_empty()
-        && writ_sql::written(&String::from_utf8_lossy(text))
+        && writ_sql::normalize_statements(&String::from_utf8_lossy(text))
             .is_ok_and(|all| !all.iter().rev().skip(1).any(unlocks))
 }
 

@@ -68,7 +68,7 @@ fn shows_setting(decision: &PostgresDecision) -> bool {
     let shows = |words: String| {
         words.strip_prefix("show\0").is_some_and(|name| !is_public(name.trim_end_matches('\0')))
     };
-    let statements = writ_sql::written(&String::from_utf8_lossy(&decision.text));
+    let statements = writ_sql::normalize_statements(&String::from_utf8_lossy(&decision.text));
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }
 

@@ -104,7 +104,7 @@ impl TransactionLog {
                 continue;
             }
             let text = std::str::from_utf8(decision.sent()).ok()?;
-            for one in writ_sql::written(text).ok()? {
+            for one in writ_sql::normalize_statements(text).ok()? {
                 let words = one.words.to_ascii_lowercase();
                 let is_repeated = match words.split('\0').collect::<Vec<_>>().as_slice() {
                     ["set" | "reset" | "savepoint" | "release", ..]

@@ -221,9 +221,9 @@ fn rewritten_bytes(
     text: &[u8],
     rewrite: impl FnOnce(&str) -> Option<String>,
 ) -> Option<Vec<u8>> {
-    let read = protocol.charset.read(text);
+    let read = protocol.charset.decode(text);
     match read.as_deref().map(std::str::from_utf8) {
-        Ok(Ok(text)) => rewrite(text).map(|text| protocol.charset.write(&text)),
+        Ok(Ok(text)) => rewrite(text).map(|text| protocol.charset.encode(&text)),
         _ => Some(MARKER.as_bytes().to_vec()),
     }
 }

@@ -27,7 +27,7 @@ impl ProtocolState {
         // case.
         self.charset = match name {
             "UTF8" => Charset::UTF8,
-            name => Charset::named(name).unwrap_or(Charset::NOT_KNOWN),
+            name => Charset::from_name(name).unwrap_or(Charset::NOT_KNOWN),
         };
     }
 
@@ -37,7 +37,7 @@ impl ProtocolState {
         text: &'t [u8],
         gate: &mut impl Gate,
     ) -> Result<Cow<'t, [u8]>, Arc<PostgresDecision>> {
-        self.charset.read(text).map_err(|error| match error {
+        self.charset.decode(text).map_err(|error| match error {
             CharsetError::Character { .. } => gate.refuse(
                 UNTRANSLATABLE,
                 &error.to_string(),

@@ -680,7 +680,7 @@ impl ProtocolState {
             return false;
         }
         let text = |name| {
-            let text = self.charset.read(field(name)).ok()?;
+            let text = self.charset.decode(field(name)).ok()?;
             String::from_utf8(text.into_owned()).ok()
         };
         // A missing or undecodable name could be any relation.

@@ -244,7 +244,7 @@ impl Session {
             search_path: row.search_path,
             role: row.role,
             temp_relations: row.temp_relations,
-            temp_active: row.temp_active,
+            temp_with_code: row.temp_active,
             standard_conforming_strings: row.standard_conforming_strings,
             missing: row.missing,
             ..self.names.clone()

@@ -108,11 +108,11 @@ impl World {
         let is_opaque = !analysis.facts().opaque.is_empty()
             || analysis
                 .stored_code()
-                .chain(analysis.oracles(catalog, &self.masks))
+                .chain(analysis.mask_oracles(catalog, &self.masks))
                 .next()
                 .is_some();
         let sql = match rewrite.filter(|_| !is_opaque)? {
-            Rewrite::Unchanged => analysis.qualified(text).unwrap_or_else(|| text.to_owned()),
+            Rewrite::Unchanged => analysis.qualified_sql(text).unwrap_or_else(|| text.to_owned()),
             Rewrite::Text(sql) => sql,
         };
         Some(with_escape_strings(&sql).unwrap_or(sql))

@@ -156,18 +156,20 @@ fn constraints_that_answer_about_masked_values_are_found() {
     }
     for (text, want) in PROBES {
         let analysis = analyze(text, &catalog, &NameContext::default());
-        let asked = analysis.constraints_asked(&catalog, &masks);
+        let asked = analysis.probed_constraints(&catalog, &masks);
         let names = asked.iter().filter_map(|name| name.rsplit('.').next());
         assert_eq!(names.collect::<Vec<_>>(), *want, "{text}");
         // What answers about single rows is counted, and no question of policy.
-        let oracles = analysis.oracles(&catalog, &masks);
+        let oracles = analysis.mask_oracles(&catalog, &masks);
         let silent = text.contains("DO UPDATE") || text.starts_with("COPY");
         assert_eq!(!oracles.is_empty(), silent && !want.is_empty(), "{text}");
     }
     // Whoever sees the columns asks about nothing.
     let open = ColumnMasks::default();
     assert!(
-        analyze(PROBES[0].0, &catalog, &NameContext::default()).oracles(&catalog, &open).is_empty()
+        analyze(PROBES[0].0, &catalog, &NameContext::default())
+            .mask_oracles(&catalog, &open)
+            .is_empty()
     );
 }
 

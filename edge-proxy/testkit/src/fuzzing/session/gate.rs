@@ -65,7 +65,7 @@ pub struct FuzzGate {
 
 /// Normalizes SQL to its ASCII-escaped form, because the session may escape what it sends upstream.
 pub fn plainly(text: &[u8]) -> Vec<u8> {
-    let written = std::str::from_utf8(text).ok().and_then(writ_sql::in_ascii);
+    let written = std::str::from_utf8(text).ok().and_then(writ_sql::to_ascii_sql);
     written.map_or_else(|| text.to_vec(), String::into_bytes)
 }
 

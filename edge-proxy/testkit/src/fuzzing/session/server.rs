@@ -245,8 +245,8 @@ impl Server {
 
     /// Decodes `bytes` from the current client encoding.
     fn text(&self, bytes: &[u8]) -> Vec<u8> {
-        let charset = Charset::named(self.reads.now).expect("an encoding");
-        charset.read(bytes).expect("characters").into_owned()
+        let charset = Charset::from_name(self.reads.now).expect("an encoding");
+        charset.decode(bytes).expect("characters").into_owned()
     }
 
     fn ready(&mut self) {
