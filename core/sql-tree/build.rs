@@ -25,17 +25,19 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=build");
     println!("cargo:rerun-if-changed=../../Cargo.lock");
-    let library = library();
+    let library = library_source_dir();
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
-    bindings(&library, &out);
-    let nodes = fields::read(&library);
-    fs::write(out.join("convert.rs"), generate::source(&nodes)).expect("OUT_DIR can be written");
-    fs::write(out.join("encode.rs"), generate::encoders(&nodes)).expect("OUT_DIR can be written");
+    generate_bindings(&library, &out);
+    let nodes = fields::read_schema(&library);
+    fs::write(out.join("convert.rs"), generate::converters_source(&nodes))
+        .expect("OUT_DIR can be written");
+    fs::write(out.join("encode.rs"), generate::encoders_source(&nodes))
+        .expect("OUT_DIR can be written");
 }
 
 /// Returns the directory of libpg_query's sources. The `pg_query` crate bundles them but does not
 /// export their path.
-fn library() -> PathBuf {
+fn library_source_dir() -> PathBuf {
     let target = env::var("TARGET").expect("cargo sets TARGET");
     let run = |options: &[&str]| {
         cargo_metadata::MetadataCommand::new()
@@ -55,7 +57,7 @@ fn library() -> PathBuf {
     manifest.parent().expect("a manifest lies in a folder").join("libpg_query")
 }
 
-fn bindings(library: &Path, out: &Path) {
+fn generate_bindings(library: &Path, out: &Path) {
     let mut includes = vec!["", "src", "src/postgres/include"];
     let target = env::var("TARGET").expect("cargo sets TARGET");
     includes.extend(target.contains("windows").then_some("src/postgres/include/port/win32"));

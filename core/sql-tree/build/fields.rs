@@ -25,7 +25,7 @@ pub(crate) enum FieldKind {
 pub(crate) struct FieldSpec {
     pub(crate) name: String,
     pub(crate) c_name: String,
-    pub(crate) sort: FieldKind,
+    pub(crate) kind: FieldKind,
 }
 
 /// One node.
@@ -54,41 +54,41 @@ pub(crate) struct ParserSchema {
     pub(crate) enums: Vec<(String, Vec<(String, String)>)>,
 }
 
-pub(crate) fn read(library: &Path) -> ParserSchema {
+pub(crate) fn read_schema(library: &Path) -> ParserSchema {
     let file = |name: &str| {
         let path = library.join(name);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
-    let messages = messages(&file("protobuf/pg_query.proto"));
-    let mut nodes = nodes(&file("src/include/pg_query_outfuncs_defs.c"));
+    let messages = parse_messages(&file("protobuf/pg_query.proto"));
+    let mut nodes = parse_nodes(&file("src/include/pg_query_outfuncs_defs.c"));
     for node in &mut nodes {
         let known = messages.get(&node.message).expect("each node has a message");
         for (name, _) in known {
             if node.fields.iter().all(|f| &f.name != name) {
                 let name = name.clone();
-                node.fields.push(FieldSpec { c_name: name.clone(), name, sort: FieldKind::Empty });
+                node.fields.push(FieldSpec { c_name: name.clone(), name, kind: FieldKind::Empty });
             }
         }
     }
     ParserSchema {
         nodes,
         messages,
-        arms: arms(&file("src/include/pg_query_outfuncs_conds.c")),
-        enums: enums(&file("src/include/pg_query_enum_defs.c")),
+        arms: parse_tag_arms(&file("src/include/pg_query_outfuncs_conds.c")),
+        enums: parse_enums(&file("src/include/pg_query_enum_defs.c")),
     }
 }
 
 /// The text between the first `open` and the next `close` after it.
-fn between<'a>(line: &'a str, open: &str, close: &str) -> Option<&'a str> {
+fn text_between<'a>(line: &'a str, open: &str, close: &str) -> Option<&'a str> {
     line.split_once(open)?.1.split_once(close).map(|(inside, _)| inside)
 }
 
-fn arguments(line: &str) -> Vec<&str> {
-    between(line, "(", ")").unwrap_or_default().split(',').map(str::trim).collect()
+fn macro_arguments(line: &str) -> Vec<&str> {
+    text_between(line, "(", ")").unwrap_or_default().split(',').map(str::trim).collect()
 }
 
 /// Message names with the names and numbers of their fields.
-fn messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
+fn parse_messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
     let mut all: BTreeMap<String, Vec<(String, u32)>> = BTreeMap::new();
     let mut current = None;
     for line in proto.lines().map(str::trim) {
@@ -110,24 +110,25 @@ fn messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
 }
 
 /// Parses the bodies `_outX(OUT_TYPE(Message, …) out, const CType *node) { WRITE_…; }`.
-fn nodes(source: &str) -> Vec<NodeSpec> {
+fn parse_nodes(source: &str) -> Vec<NodeSpec> {
     let mut all: Vec<NodeSpec> = Vec::new();
     for line in source.lines().map(str::trim) {
         if line.starts_with("_out") {
-            let message = between(line, "OUT_TYPE(", ",").expect("a message").trim().to_owned();
-            let c_type = between(line, "const ", " *").expect("a C type").trim().to_owned();
+            let message =
+                text_between(line, "OUT_TYPE(", ",").expect("a message").trim().to_owned();
+            let c_type = text_between(line, "const ", " *").expect("a C type").trim().to_owned();
             all.push(NodeSpec { message, c_type, fields: Vec::new() });
         } else if line.starts_with("WRITE_") {
             let node = all.last_mut().expect("fields follow a node");
-            node.fields.push(field(line));
+            node.fields.push(parse_field(line));
         }
     }
     all
 }
 
-fn field(line: &str) -> FieldSpec {
+fn parse_field(line: &str) -> FieldSpec {
     let (macro_name, _) = line.split_once('(').expect("a macro has arguments");
-    let arguments = arguments(line);
+    let arguments = macro_arguments(line);
     let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
     // The message comes first, then what sort of thing it is, then three names of the field.
     let (name, sort) = match macro_name {
@@ -147,18 +148,18 @@ fn field(line: &str) -> FieldSpec {
         "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, FieldKind::Unsupported),
         other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
-    FieldSpec { name: argument(name), c_name: argument(name + 2), sort }
+    FieldSpec { name: argument(name), c_name: argument(name + 2), kind: sort }
 }
 
 /// `case T_X: OUT_NODE(Message, …, field); break;`
-fn arms(source: &str) -> Vec<TagArm> {
+fn parse_tag_arms(source: &str) -> Vec<TagArm> {
     let mut all = Vec::new();
     let mut tag = None;
     for line in source.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix("case ") {
             tag = Some(name.trim_end_matches(':').to_owned());
         } else if line.starts_with("OUT_NODE(") {
-            let arguments = arguments(line);
+            let arguments = macro_arguments(line);
             all.push(TagArm {
                 tag: tag.take().expect("a tag before each node"),
                 message: arguments[0].to_owned(),
@@ -170,7 +171,7 @@ fn arms(source: &str) -> Vec<TagArm> {
 }
 
 /// `_enumToIntX(X value) { switch(value) { case A: return 1; … } }`
-fn enums(source: &str) -> Vec<(String, Vec<(String, String)>)> {
+fn parse_enums(source: &str) -> Vec<(String, Vec<(String, String)>)> {
     let mut all: Vec<(String, Vec<(String, String)>)> = Vec::new();
     let mut wanted = false;
     for line in source.lines().map(str::trim) {

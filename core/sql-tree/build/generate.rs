@@ -22,28 +22,29 @@ const BY_HAND: &[&str] = &[
     "A_Const",
 ];
 
-pub(crate) fn source(library: &ParserSchema) -> String {
+pub(crate) fn converters_source(library: &ParserSchema) -> String {
     let mut out = String::new();
     for (name, values) in &library.enums {
-        number(&mut out, name, values);
+        write_enum_converter(&mut out, name, values);
     }
     for node in &library.nodes {
-        convert(&mut out, node);
+        write_node_converter(&mut out, node);
     }
-    table(&mut out, library);
+    write_dispatch_table(&mut out, library);
     out
 }
 
-fn function(message: &str) -> String {
+fn converter_name(message: &str) -> String {
     format!("convert_{}", message.to_snake_case())
 }
 
-fn enum_function(name: &str) -> String {
+fn enum_converter_name(name: &str) -> String {
     format!("number_of_{}", name.to_snake_case())
 }
 
-fn number(out: &mut String, name: &str, values: &[(String, String)]) {
-    let _ = writeln!(out, "fn {}(value: c::{name}) -> Result<i32, Odd> {{", enum_function(name));
+fn write_enum_converter(out: &mut String, name: &str, values: &[(String, String)]) {
+    let _ =
+        writeln!(out, "fn {}(value: c::{name}) -> Result<i32, Odd> {{", enum_converter_name(name));
     let _ = writeln!(out, "    Ok(match value {{");
     for (value, number) in values {
         let _ = writeln!(out, "        c::{value} => {number},");
@@ -51,13 +52,13 @@ fn number(out: &mut String, name: &str, values: &[(String, String)]) {
     let _ = writeln!(out, "        _ => return Err(Odd(\"{name}\")),\n    }})\n}}\n");
 }
 
-fn convert(out: &mut String, node: &NodeSpec) {
+fn write_node_converter(out: &mut String, node: &NodeSpec) {
     let message = node.message.to_upper_camel_case();
-    let odd = node.fields.iter().any(|f| matches!(f.sort, FieldKind::Unsupported));
+    let odd = node.fields.iter().any(|f| matches!(f.kind, FieldKind::Unsupported));
     let _ = writeln!(
         out,
         "unsafe fn {}(node: &c::{}) -> Result<pb::{message}, Odd> {{",
-        function(&node.message),
+        converter_name(&node.message),
         node.c_type
     );
     if odd {
@@ -70,43 +71,48 @@ fn convert(out: &mut String, node: &NodeSpec) {
     );
     let _ = writeln!(out, "    Ok(unsafe {{ pb::{message} {{");
     for field in &node.fields {
-        let _ = writeln!(out, "        {}: {},", keyword(&field.name, "r#"), value(field));
+        let _ = writeln!(
+            out,
+            "        {}: {},",
+            escape_keyword(&field.name, "r#"),
+            field_conversion(field)
+        );
     }
     let _ = writeln!(out, "    }} }})\n}}\n");
 }
 
-fn keyword(name: &str, mark: &str) -> String {
+fn escape_keyword(name: &str, mark: &str) -> String {
     if KEYWORDS.contains(&name) { format!("{mark}{name}") } else { name.to_owned() }
 }
 
-fn value(field: &FieldSpec) -> String {
+fn field_conversion(field: &FieldSpec) -> String {
     // The binding generator puts an underscore after a keyword.
     let name = match KEYWORDS.contains(&field.c_name.as_str()) {
         true => format!("node.{}_", field.c_name),
         false => format!("node.{}", field.c_name),
     };
-    match &field.sort {
+    match &field.kind {
         FieldKind::Plain("bool") => name,
         FieldKind::Plain(sort) => format!("{name} as {sort}"),
         FieldKind::Char => format!("letter({name})"),
         FieldKind::Text => format!("text({name})?"),
-        FieldKind::Enum(of) => format!("{}({name})?", enum_function(of)),
+        FieldKind::Enum(of) => format!("{}({name})?", enum_converter_name(of)),
         FieldKind::List => format!("list({name})?"),
         FieldKind::Node => format!("pointer({name}.cast())?"),
         FieldKind::Pointer(of) => {
-            let convert = function(of);
+            let convert = converter_name(of);
             format!(
                 "match {name}.as_ref() {{ Some(n) => Some({convert}(n)?.into()), None => None }}"
             )
         }
-        FieldKind::Inline(of) => format!("Some({}(&{name})?.into())", function(of)),
+        FieldKind::Inline(of) => format!("Some({}(&{name})?.into())", converter_name(of)),
         FieldKind::Unsupported | FieldKind::Empty => "Default::default()".to_owned(),
     }
 }
 
 /// Generates the dispatch table. Each tag has its own function, so that no stack frame holds the
 /// variables of all node types.
-fn table(out: &mut String, library: &ParserSchema) {
+fn write_dispatch_table(out: &mut String, library: &ParserSchema) {
     for arm in library.arms.iter().filter(|a| !BY_HAND.contains(&a.message.as_str())) {
         let node = library.nodes.iter().find(|n| n.message == arm.message);
         let c_type = &node.expect("each arm has a node").c_type;
@@ -118,7 +124,7 @@ fn table(out: &mut String, library: &ParserSchema) {
              Ok(())\n}}\n",
             name = arm.message.to_snake_case(),
             variant = arm.field.to_upper_camel_case(),
-            convert = function(&arm.message),
+            convert = converter_name(&arm.message),
         );
     }
     let _ = writeln!(out, "fn converter(tag: c::NodeTag) -> Option<Converter> {{");
@@ -131,7 +137,7 @@ fn table(out: &mut String, library: &ParserSchema) {
 }
 
 /// Generates the protobuf encoder of each message.
-pub(crate) fn encoders(library: &ParserSchema) -> String {
+pub(crate) fn encoders_source(library: &ParserSchema) -> String {
     let mut out = String::new();
     let nodes = library.nodes.iter().map(|node| node.message.as_str());
     // A constant has one of several fields, and is written by hand.
@@ -140,7 +146,8 @@ pub(crate) fn encoders(library: &ParserSchema) -> String {
         let _ = writeln!(out, "impl Message for pb::{} {{", name.to_upper_camel_case());
         let _ = writeln!(out, "    fn write(&self, out: &mut Vec<u8>) {{\n        let _ = &out;");
         for (field, number) in &library.messages[name] {
-            let _ = writeln!(out, "        self.{}.put({number}, out);", keyword(field, "r#"));
+            let _ =
+                writeln!(out, "        self.{}.put({number}, out);", escape_keyword(field, "r#"));
         }
         let _ = writeln!(out, "    }}\n}}\n");
     }

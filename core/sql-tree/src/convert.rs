@@ -60,7 +60,7 @@ mod generated {
         converter(tag)
     }
 
-    pub(super) unsafe fn statement(node: &c::RawStmt) -> Result<pb::RawStmt, Odd> {
+    pub(super) unsafe fn convert_statement(node: &c::RawStmt) -> Result<pb::RawStmt, Odd> {
         unsafe { convert_raw_stmt(node) }
     }
 }
@@ -69,20 +69,20 @@ mod generated {
 const VERSION: i32 = c::PG_VERSION_NUM as i32;
 
 /// Converts the list of statements at the root of a parse tree.
-pub(crate) unsafe fn statements(
+pub(crate) unsafe fn convert_statements(
     tree: *const c::List,
     depth_max: usize,
 ) -> Result<pb::ParseResult, Odd> {
     LEVELS_LEFT.set(depth_max);
     // SAFETY: as promised to this function.
-    let items = unsafe { items(tree)? };
+    let items = unsafe { list_items(tree)? };
     let mut stmts = Vec::with_capacity(items.len());
     for node in items {
         // SAFETY: a list of nodes holds nodes or null, and the tag is every node's first field.
         match unsafe { node.as_ref() } {
             Some(raw) if raw.type_ == c::T_RawStmt => {
                 // SAFETY: the tag says that it is this struct.
-                stmts.push(unsafe { generated::statement(&*node.cast::<c::RawStmt>())? });
+                stmts.push(unsafe { generated::convert_statement(&*node.cast::<c::RawStmt>())? });
             }
             _ => return Err(Odd("list of statements")),
         }
@@ -91,7 +91,7 @@ pub(crate) unsafe fn statements(
 }
 
 /// The cells of a list of nodes.
-unsafe fn items<'a>(
+unsafe fn list_items<'a>(
     list: *const c::List,
 ) -> Result<impl ExactSizeIterator<Item = *const c::Node> + 'a, Odd> {
     // SAFETY: null or a list.
@@ -110,7 +110,7 @@ unsafe fn items<'a>(
 
 unsafe fn list(list: *const c::List) -> Result<Vec<pb::Node>, Odd> {
     // SAFETY: as promised to this function.
-    let items = unsafe { items(list)? };
+    let items = unsafe { list_items(list)? };
     // Nodes are large, so allocate exactly. Collecting results would over-allocate.
     let mut nodes = Vec::with_capacity(items.len());
     for item in items {

@@ -26,7 +26,7 @@ trait EncodeField {
 
 include!(concat!(env!("OUT_DIR"), "/encode.rs"));
 
-fn varint(mut value: u64, out: &mut Vec<u8>) {
+fn write_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -34,12 +34,12 @@ fn varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
-fn key(number: u32, wire_type: u64, out: &mut Vec<u8>) {
-    varint(u64::from(number) << 3 | wire_type, out);
+fn write_field_key(number: u32, wire_type: u64, out: &mut Vec<u8>) {
+    write_varint(u64::from(number) << 3 | wire_type, out);
 }
 
-fn nested(number: u32, message: &dyn Message, out: &mut Vec<u8>) {
-    key(number, LENGTH_FIRST, out);
+fn write_nested_message(number: u32, message: &dyn Message, out: &mut Vec<u8>) {
+    write_field_key(number, LENGTH_FIRST, out);
     let at = out.len();
     out.extend_from_slice(&[0x80, 0x80, 0x80, 0x80, 0]);
     message.write(out);
@@ -52,7 +52,7 @@ fn nested(number: u32, message: &dyn Message, out: &mut Vec<u8>) {
 impl Message for pb::Node {
     fn write(&self, out: &mut Vec<u8>) {
         if let Some((number, node)) = self.node.as_ref().map(variant) {
-            nested(number, node, out);
+            write_nested_message(number, node, out);
         }
     }
 }
@@ -62,11 +62,11 @@ impl Message for pb::AConst {
         use pb::a_const::Val;
         let Self { isnull, location, val } = self;
         match val {
-            Some(Val::Ival(value)) => nested(1, value, out),
-            Some(Val::Fval(value)) => nested(2, value, out),
-            Some(Val::Boolval(value)) => nested(3, value, out),
-            Some(Val::Sval(value)) => nested(4, value, out),
-            Some(Val::Bsval(value)) => nested(5, value, out),
+            Some(Val::Ival(value)) => write_nested_message(1, value, out),
+            Some(Val::Fval(value)) => write_nested_message(2, value, out),
+            Some(Val::Boolval(value)) => write_nested_message(3, value, out),
+            Some(Val::Sval(value)) => write_nested_message(4, value, out),
+            Some(Val::Bsval(value)) => write_nested_message(5, value, out),
             None => {}
         }
         isnull.put(10, out);
@@ -83,7 +83,7 @@ impl<M: Message> Message for Box<M> {
 impl<M: Message> EncodeField for Option<M> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         if let Some(message) = self {
-            nested(number, message, out);
+            write_nested_message(number, message, out);
         }
     }
 }
@@ -91,7 +91,7 @@ impl<M: Message> EncodeField for Option<M> {
 impl<M: Message> EncodeField for Vec<M> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         for message in self {
-            nested(number, message, out);
+            write_nested_message(number, message, out);
         }
     }
 }
@@ -99,8 +99,8 @@ impl<M: Message> EncodeField for Vec<M> {
 impl EncodeField for Vec<u64> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         for value in self {
-            key(number, VARINT, out);
-            varint(*value, out);
+            write_field_key(number, VARINT, out);
+            write_varint(*value, out);
         }
     }
 }
@@ -108,8 +108,8 @@ impl EncodeField for Vec<u64> {
 impl EncodeField for String {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         if !self.is_empty() {
-            key(number, LENGTH_FIRST, out);
-            varint(self.len() as u64, out);
+            write_field_key(number, LENGTH_FIRST, out);
+            write_varint(self.len() as u64, out);
             out.extend_from_slice(self.as_bytes());
         }
     }
@@ -117,7 +117,7 @@ impl EncodeField for String {
 
 impl EncodeField for f64 {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
-        key(number, FIXED_64, out);
+        write_field_key(number, FIXED_64, out);
         out.extend_from_slice(&self.to_le_bytes());
     }
 }
@@ -129,8 +129,8 @@ macro_rules! integers {
                 // A negative value is written with all 64 bits.
                 let value = *self as u64;
                 if value != 0 {
-                    key(number, VARINT, out);
-                    varint(value, out);
+                    write_field_key(number, VARINT, out);
+                    write_varint(value, out);
                 }
             }
         }

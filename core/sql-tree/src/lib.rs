@@ -113,7 +113,7 @@ pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, Par
     }
     // SAFETY: a result without an error holds a list of RawStmt in the memory of this context, or null
     // for a text without statements, and `memory` lives until the conversion is done.
-    let tree = unsafe { convert::statements(parsed.tree, depth_max) };
+    let tree = unsafe { convert::convert_statements(parsed.tree, depth_max) };
     drop(memory);
     tree.map_err(|odd| {
         if odd == convert::TOO_DEEP { ParseError::TooDeep } else { ParseError::Odd(odd.0) }

@@ -6,7 +6,7 @@ use writ_sql_tree::{ParseError, encode, parse, print, protobuf as pb};
 /// Statements that together cover most node types of the grammar.
 const TEXTS: &str = include_str!("statements.sql");
 
-fn encoded(text: &str) -> Result<pb::ParseResult, String> {
+fn parse_with_pg_query(text: &str) -> Result<pb::ParseResult, String> {
     pg_query::parse(text, 0).map(|parsed| parsed.protobuf).map_err(|e| e.to_string())
 }
 
@@ -15,11 +15,11 @@ fn statements() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn every_statement_has_the_tree_of_the_encoded_output() {
+fn parse_trees_match_the_pg_query_crate() {
     let (mut count, mut wrong) = (0, Vec::new());
     for text in statements() {
         count += 1;
-        match (encoded(text), parse(text)) {
+        match (parse_with_pg_query(text), parse(text)) {
             (Ok(expected), Ok(found)) if expected == found => {}
             (Ok(_), Ok(_)) => wrong.push(format!("{text}: another tree")),
             (Err(why), _) => wrong.push(format!("{text}: no statement: {why}")),
@@ -31,7 +31,7 @@ fn every_statement_has_the_tree_of_the_encoded_output() {
 }
 
 #[test]
-fn every_tree_is_written_and_printed_as_the_parser_crate_does() {
+fn trees_survive_encoding_and_print_like_the_pg_query_crate() {
     let long = format!("SELECT '{}', -1, 0, NULL, 1.5, false, b'1'", "x".repeat(3 << 20));
     for text in std::iter::once(long.as_str()).chain(statements().collect::<Vec<_>>()) {
         let tree = parse(text).expect("a statement");
@@ -42,7 +42,7 @@ fn every_tree_is_written_and_printed_as_the_parser_crate_does() {
 }
 
 #[test]
-fn no_tree_is_deeper_than_was_allowed() {
+fn parsing_fails_beyond_the_depth_limit() {
     for link in [" + 1", " UNION SELECT 1, 1", "::int"] {
         let chain = |links: usize| {
             writ_sql_tree::parse_within(&format!("SELECT 1{}", link.repeat(links)), 50)
@@ -53,14 +53,14 @@ fn no_tree_is_deeper_than_was_allowed() {
 }
 
 #[test]
-fn a_text_without_statements_has_none() {
+fn blank_or_comment_only_sql_parses_to_no_statements() {
     for text in ["", " ", "-- nothing", ";;"] {
         assert_eq!(parse(text).expect("no statement").stmts, Vec::new(), "{text}");
     }
 }
 
 #[test]
-fn errors_are_the_parsers_own() {
+fn parse_errors_carry_the_postgres_message_and_position() {
     let Err(ParseError::Syntax { message, position }) = parse("SELECT 1 FORM t x") else {
         panic!("a syntax error");
     };
@@ -71,14 +71,14 @@ fn errors_are_the_parsers_own() {
 }
 
 #[test]
-fn an_error_leaves_the_parser_usable_and_threads_do_not_meet() {
+fn parser_recovers_from_errors_in_concurrent_threads() {
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 for round in 0..200 {
                     assert!(parse("SELECT FROM WHERE").is_err());
                     let text = format!("SELECT a FROM t WHERE b = {round}");
-                    assert_eq!(parse(&text).ok(), encoded(&text).ok());
+                    assert_eq!(parse(&text).ok(), parse_with_pg_query(&text).ok());
                 }
             });
         }
