@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Returns true if `write` leaves at most about `limit_bytes` of unsynced data in the directory
 /// that it is given. The kernel counts that data when the directory is removed.
-pub fn is_bounded(limit_bytes: usize, write: impl Fn(&Path)) -> bool {
+pub fn stays_within_dirty_limit(limit_bytes: usize, write: impl Fn(&Path)) -> bool {
     let never_written = || {
         let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts");
         let bytes = counters.lines().find_map(|it| it.strip_prefix("cancelled_write_bytes: "));
@@ -22,6 +22,6 @@ pub fn is_bounded(limit_bytes: usize, write: impl Fn(&Path)) -> bool {
 
 /// Returns true if `write` exceeds the bound in at least one attempt. The kernel may flush at any
 /// time.
-pub fn piles_up(limit_bytes: usize, write: impl Fn(&Path)) -> bool {
-    (0..100).any(|_| !is_bounded(limit_bytes, &write))
+pub fn exceeds_dirty_limit(limit_bytes: usize, write: impl Fn(&Path)) -> bool {
+    (0..100).any(|_| !stays_within_dirty_limit(limit_bytes, &write))
 }

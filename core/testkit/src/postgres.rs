@@ -17,14 +17,14 @@ pub struct PostgresServer {
     dir: PathBuf,
 }
 
-fn run(command: &mut Command) -> Output {
+fn run_checked(command: &mut Command) -> Output {
     let output = command.output().expect("the program runs");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     output
 }
 
-fn as_postgres(program: &Path) -> Command {
-    let id = run(Command::new("id").arg("-u")).stdout;
+fn non_root_command(program: &Path) -> Command {
+    let id = run_checked(Command::new("id").arg("-u")).stdout;
     if id.starts_with(b"0\n") {
         // The server refuses to run as root.
         let mut command = Command::new("setpriv");
@@ -51,17 +51,19 @@ impl PostgresServer {
         let name = format!("writ-sql-{}-{count}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         let server = Self { bin, dir };
-        run(as_postgres(Path::new("mkdir")).arg("-m700").arg(&server.dir));
+        run_checked(non_root_command(Path::new("mkdir")).arg("-m700").arg(&server.dir));
         let (data, log) = (server.dir.join("data"), server.dir.join("log"));
-        run(as_postgres(&server.bin.join("initdb"))
-            .args(["-A", "trust", "-U", "owner", "--locale=C", "-E", "UTF8", "-N", "-D"])
-            .arg(&data));
+        run_checked(
+            non_root_command(&server.bin.join("initdb"))
+                .args(["-A", "trust", "-U", "owner", "--locale=C", "-E", "UTF8", "-N", "-D"])
+                .arg(&data),
+        );
         let options = format!(
             "-k {} -c listen_addresses='' -c fsync=off -c jit=off -c autovacuum=off -c log_statement=all \
              -c log_line_prefix='~~'",
             server.dir.display()
         );
-        let status = as_postgres(&server.bin.join("pg_ctl"))
+        let status = non_root_command(&server.bin.join("pg_ctl"))
             .arg("-D")
             .arg(&data)
             .arg("-l")
@@ -77,23 +79,23 @@ impl PostgresServer {
 
     /// Returns the path of a program. Falls back to the default installation, because server-only
     /// builds have no psql.
-    fn path(&self, name: &str) -> PathBuf {
+    fn program_path(&self, name: &str) -> PathBuf {
         let own = self.bin.join(name);
         if own.exists() { own } else { Path::new(DEFAULT_BIN).join(name) }
     }
 
     /// Returns a command for the PostgreSQL program `name`, configured to connect to this server.
-    pub fn program(&self, name: &str) -> Command {
-        let mut command = as_postgres(&self.path(name));
+    pub fn client_command(&self, name: &str) -> Command {
+        let mut command = non_root_command(&self.program_path(name));
         command.env("PGHOST", &self.dir).env("PGUSER", "owner").env("PGDATABASE", "postgres");
         command.env("PGOPTIONS", "").current_dir("/");
         command
     }
 
     /// Runs `script` in psql and returns its output, with errors interleaved.
-    pub fn script(&self, script: &str) -> String {
-        let shell = format!("exec \"{}\" -X -q -At -f - 2>&1", self.path("psql").display());
-        let mut command = as_postgres(Path::new("sh"));
+    pub fn run_script(&self, script: &str) -> String {
+        let shell = format!("exec \"{}\" -X -q -At -f - 2>&1", self.program_path("psql").display());
+        let mut command = non_root_command(Path::new("sh"));
         command.env("PGHOST", &self.dir).env("PGUSER", "owner").env("PGDATABASE", "postgres");
         let mut child = command
             .args(["-c", &shell])
@@ -111,8 +113,8 @@ impl PostgresServer {
     }
 
     /// Returns the statements logged after byte offset `from` of the server's log.
-    pub fn logged(&self, from: usize) -> Vec<String> {
-        let log = self.log();
+    pub fn statements_logged_since(&self, from: usize) -> Vec<String> {
+        let log = self.read_log();
         let entries = log.get(from..).unwrap_or_default().split("~~");
         entries
             .filter_map(|e| e.strip_prefix("LOG:  statement: "))
@@ -121,14 +123,14 @@ impl PostgresServer {
     }
 
     /// Returns the server's log.
-    pub fn log(&self) -> String {
-        let output = run(as_postgres(Path::new("cat")).arg(self.dir.join("log")));
+    pub fn read_log(&self) -> String {
+        let output = run_checked(non_root_command(Path::new("cat")).arg(self.dir.join("log")));
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
     /// Reads the current catalog.
-    pub fn catalog(&self) -> Catalog {
-        let json = self.script(CATALOG);
+    pub fn read_catalog(&self) -> Catalog {
+        let json = self.run_script(CATALOG);
         let (relations, functions) = json.trim().split_once('\n').expect("two lines");
         let relations: Vec<Relation> = serde_json::from_str(relations).expect("relations");
         let functions: Vec<Function> = serde_json::from_str(functions).expect("functions");
@@ -139,7 +141,7 @@ impl PostgresServer {
 impl Drop for PostgresServer {
     fn drop(&mut self) {
         let data = self.dir.join("data");
-        let _ = as_postgres(&self.bin.join("pg_ctl"))
+        let _ = non_root_command(&self.bin.join("pg_ctl"))
             .arg("-D")
             .arg(data)
             .args(["-m", "immediate", "stop"])

@@ -220,7 +220,7 @@ impl SpillWriter for GuardedSpillFile<Box<dyn SpillWriter>> {
 #[cfg(test)]
 mod tests {
     use futures::TryStreamExt;
-    use writ_testkit::dirty_pages::{is_bounded, piles_up};
+    use writ_testkit::dirty_pages::{exceeds_dirty_limit, stays_within_dirty_limit};
 
     use super::*;
     use crate::memory::memory_pool::QueryMemoryPool;
@@ -300,11 +300,11 @@ mod tests {
             let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
             let ours = |at: &Path| query_disk_manager(at, &spill(at));
             assert!(
-                is_bounded(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))),
+                stays_within_dirty_limit(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))),
                 "{files} files"
             );
             assert!(
-                piles_up(DIRTY_BYTES_MAX, |at| close_last(at, all(spill(at).disk))),
+                exceeds_dirty_limit(DIRTY_BYTES_MAX, |at| close_last(at, all(spill(at).disk))),
                 "the control: the engine's own"
             );
         }

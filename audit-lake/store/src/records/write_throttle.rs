@@ -46,7 +46,7 @@ impl Write for ThrottledFile {
 mod tests {
     use std::path::Path;
 
-    use writ_testkit::dirty_pages::{is_bounded, piles_up};
+    use writ_testkit::dirty_pages::{exceeds_dirty_limit, stays_within_dirty_limit};
 
     use super::*;
 
@@ -54,12 +54,12 @@ mod tests {
     fn throttled_file_bounds_dirty_bytes_while_writing() {
         let bytes = vec![7; 5 * DIRTY_BYTES_MAX];
         let file = |at: &Path| File::create_new(at.join("large")).expect("a file");
-        assert!(is_bounded(DIRTY_BYTES_MAX, |at| {
+        assert!(stays_within_dirty_limit(DIRTY_BYTES_MAX, |at| {
             ThrottledFile::new(file(at)).write_all(&bytes).expect("written");
             assert!(std::fs::read(at.join("large")).expect("read") == bytes);
         }));
         assert!(
-            piles_up(DIRTY_BYTES_MAX, |at| file(at).write_all(&bytes).expect("written")),
+            exceeds_dirty_limit(DIRTY_BYTES_MAX, |at| file(at).write_all(&bytes).expect("written")),
             "the control"
         );
     }

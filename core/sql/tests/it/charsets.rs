@@ -39,7 +39,7 @@ fn decode_hex(hex: &str) -> Vec<u8> {
 #[test]
 fn every_character_decodes_as_in_postgres() {
     let Some(server) = PostgresServer::start() else { return };
-    let told = server.script(&conversion_script());
+    let told = server.run_script(&conversion_script());
     let mut compared = 0;
     for line in told.lines() {
         let words: Vec<_> = line.split(' ').collect();
@@ -75,11 +75,11 @@ fn non_ascii_sql_is_escaped_to_ascii_or_rejected() {
 fn ascii_escaped_sql_gives_the_same_result_in_every_client_encoding() {
     let Some(server) = PostgresServer::start() else { return };
     let text = "SELECT encode(convert_to('é漢' || $$ü\\$$ || E'\\\\ß', 'UTF8'), 'hex')";
-    let expected = server.script(text);
+    let expected = server.run_script(text);
     assert!(expected.starts_with("c3a9"), "{expected}");
     let written = to_ascii_sql(text).expect("a text");
     for encoding in ["UTF8", "SJIS", "BIG5", "GBK", "LATIN1", "EUC_JP"] {
-        let told = server.script(&format!("SET client_encoding = '{encoding}'; {written}"));
+        let told = server.run_script(&format!("SET client_encoding = '{encoding}'; {written}"));
         assert!(told.ends_with(&expected), "{encoding}: {told}");
     }
 }

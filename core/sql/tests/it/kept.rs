@@ -10,8 +10,8 @@ use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
 #[test]
 fn writing_back_any_kind_of_mask_leaves_the_row_unchanged() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(&schema()), "");
+    let catalog = server.read_catalog();
     for kind in KINDS {
         let columns: Vec<_> = TYPES.iter().map(|(column, ..)| (*column, *kind)).collect();
         let masked = masks(&columns);
@@ -66,7 +66,7 @@ fn people_masks() -> ColumnMasks {
 /// Runs `text` as the edge would, then rolls back. Returns its output and the resulting rows of
 /// `people`.
 fn run(server: &PostgresServer, text: &str) -> String {
-    let (catalog, names) = (server.catalog(), NameContext::default());
+    let (catalog, names) = (server.read_catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
     let sent = match analysis.rewrite(&catalog, &names, &people_masks()) {
         Ok(Rewrite::Text(text)) => text,
@@ -74,7 +74,7 @@ fn run(server: &PostgresServer, text: &str) -> String {
         Err(reason) => return reason.detail().to_owned(),
     };
     let people = "SELECT * FROM people ORDER BY id";
-    server.script(&format!("BEGIN; {sent}; {people}; ROLLBACK;")).trim().to_owned()
+    server.run_script(&format!("BEGIN; {sent}; {people}; ROLLBACK;")).trim().to_owned()
 }
 
 const ANN: &str = "1|Ann|113-17-1017|1980-02-03|4000.00|t";
@@ -135,13 +135,13 @@ const SAVED: &[&str] = &[
 #[test]
 fn saving_a_row_with_masks_preserves_the_real_values() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(PEOPLE), "");
+    assert_eq!(server.run_script(PEOPLE), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in SAVED {
         assert_eq!(run(&server, text), gold, "{text}");
     }
     // The control: as the client wrote it, the name is gone.
-    let lost = server.script("BEGIN; UPDATE people SET name = '***' WHERE id = 1; SELECT name FROM people WHERE id = 1; ROLLBACK;");
+    let lost = server.run_script("BEGIN; UPDATE people SET name = '***' WHERE id = 1; SELECT name FROM people WHERE id = 1; ROLLBACK;");
     assert_eq!(lost, "***\n");
     // Another value is a change, and a mask that people write is one by itself.
     for (text, expected) in [
@@ -182,8 +182,8 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
     let schema = "CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext;
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
         INSERT INTO people VALUES (1, 'Ann@x', '{}', '<a/>');";
-    assert_eq!(server.script(schema), "");
-    let (catalog, names) = (server.catalog(), NameContext::default());
+    assert_eq!(server.run_script(schema), "");
+    let (catalog, names) = (server.read_catalog(), NameContext::default());
     let mut masks = ColumnMasks::default();
     for (column, tag) in [("mail", "pii.email"), ("doc", "pii.x"), ("paper", "pii.x")] {
         let (kind, tag) = ("redact".parse().expect("a kind"), tag.parse().expect("a tag"));
@@ -191,7 +191,7 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
     }
     let run = |text: &str| match analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks) {
         Ok(Rewrite::Text(sent)) => {
-            server.script(&format!("BEGIN; {sent}; SELECT * FROM people; ROLLBACK;"))
+            server.run_script(&format!("BEGIN; {sent}; SELECT * FROM people; ROLLBACK;"))
         }
         other => panic!("{text}: {other:?}"),
     };
@@ -215,8 +215,8 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
 #[test]
 fn assignments_that_cannot_be_masks_are_not_rewritten() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(PEOPLE), "");
-    let (catalog, names) = (server.catalog(), NameContext::default());
+    assert_eq!(server.run_script(PEOPLE), "");
+    let (catalog, names) = (server.read_catalog(), NameContext::default());
     for (text, changed) in [
         ("UPDATE people SET born = now(), name = CURRENT_USER WHERE id = 1", false),
         ("UPDATE people SET name = gen_random_uuid() WHERE id = 1", false),
@@ -231,7 +231,7 @@ fn assignments_that_cannot_be_masks_are_not_rewritten() {
 #[test]
 fn updates_computed_from_masked_target_columns_are_refused() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(PEOPLE), "");
+    assert_eq!(server.run_script(PEOPLE), "");
     for text in [
         "UPDATE people SET tier = name",
         "UPDATE people SET name = upper(name)",
@@ -258,8 +258,8 @@ fn updates_computed_from_masked_target_columns_are_refused() {
 #[test]
 fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(PEOPLE), "");
-    let (catalog, names) = (server.catalog(), NameContext::default());
+    assert_eq!(server.run_script(PEOPLE), "");
+    let (catalog, names) = (server.read_catalog(), NameContext::default());
     for (kind, shows) in [("null", false), ("redact", true), ("hash", true)] {
         let mut masks = ColumnMasks::default();
         let (kind, tag) = (kind.parse().expect("a kind"), "pii.x".parse().expect("a tag"));
@@ -279,7 +279,7 @@ fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
 #[test]
 fn inserting_or_copying_masks_as_data_fails() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(PEOPLE), "");
+    assert_eq!(server.run_script(PEOPLE), "");
     for text in [
         "INSERT INTO people VALUES (3, '***', NULL, '1980-01-01', 1, true, 'x')",
         "INSERT INTO people (id, name, ssn, born) VALUES (3, 'Eve', '***-**-****', '1980-01-01')",
@@ -320,7 +320,7 @@ CREATE VIEW shouted AS SELECT id, upper(name) AS name, tier FROM people;";
 #[test]
 fn updates_through_views_preserve_masked_values_and_cannot_read_them() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&format!("{PEOPLE}{VIEWS}")), "");
+    assert_eq!(server.run_script(&format!("{PEOPLE}{VIEWS}")), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in [
         "UPDATE cards SET tier = 'gold' WHERE id = 1",
@@ -361,9 +361,9 @@ fn write_back_rewrite_size_is_linear_in_the_column_count() {
             "CREATE TABLE wide{count} (id int PRIMARY KEY, {});",
             columns(count, "numeric")
         );
-        assert_eq!(server.script(&table), "");
+        assert_eq!(server.run_script(&table), "");
     }
-    let catalog = server.catalog();
+    let catalog = server.read_catalog();
     let mut masks = ColumnMasks::default();
     for count in sizes {
         for n in 0..count {

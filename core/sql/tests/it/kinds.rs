@@ -160,7 +160,7 @@ pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> Stri
         block.iter_mut().zip(key.bytes()).for_each(|(b, k)| *b = k);
         block.iter().map(|b| format!("{:02x}", b ^ byte)).collect()
     };
-    server.script(&format!(
+    server.run_script(&format!(
         "SET {inner} = '{}'; SET {outer} = '{}';\n{script}",
         pad(0x36),
         pad(0x5c)
@@ -170,8 +170,8 @@ pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> Stri
 #[test]
 fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(&schema()), "");
+    let catalog = server.read_catalog();
     let nulls: Vec<String> = TYPES
         .iter()
         .map(|(c, ..)| format!("string_agg(({c} IS NULL)::text, '' ORDER BY row)"))
@@ -188,7 +188,7 @@ fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
              {nulls} copied; ROLLBACK;"
         );
         // Without a key there are no values, and no errors either.
-        let keyless = server.script(&script);
+        let keyless = server.run_script(&script);
         assert!(!keyless.contains("ERROR"), "{kind}: {keyless}");
         let out = with_key(&server, "key", &script);
         let lines: Vec<_> = out.lines().collect();
@@ -289,8 +289,8 @@ const SHOWN: &[(&str, &str, &[&str])] = &[
 #[test]
 fn each_mask_kind_produces_the_expected_values() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(&schema()), "");
+    let catalog = server.read_catalog();
     for (column, kind, want) in SHOWN {
         let shown = masked_values(&server, &catalog, column, kind);
         let shown: Vec<&str> = shown.iter().take(want.len()).map(String::as_str).collect();
@@ -345,8 +345,8 @@ fn probing_queries(column: &str) -> Vec<String> {
 #[test]
 fn values_with_equal_masks_are_indistinguishable() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(&schema()), "");
+    let catalog = server.read_catalog();
     for (column, kind, other) in ALIKE {
         let masks = masks(&[(*column, *kind)]);
         let mut raw = String::new();
@@ -385,9 +385,9 @@ fn values_with_equal_masks_are_indistinguishable() {
 #[test]
 fn the_mask_key_does_not_appear_in_plans_or_system_views() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
+    assert_eq!(server.run_script(&schema()), "");
     let masks = masks(&[("a", "hash")]);
-    let text = rewritten(&server.catalog(), &masks, "SELECT a FROM kinds");
+    let text = rewritten(&server.read_catalog(), &masks, "SELECT a FROM kinds");
     let key = "a key that nobody may see";
     let digits: String = key.bytes().map(|b| format!("{:02x}", b ^ 0x36)).collect();
     let control = with_key(&server, key, "SHOW writ.mask_key_inner;");
@@ -409,12 +409,12 @@ fn the_mask_key_does_not_appear_in_plans_or_system_views() {
 #[test]
 fn masked_queries_still_use_indexes_on_unmasked_columns() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
+    assert_eq!(server.run_script(&schema()), "");
     assert_eq!(
-        server.script("CREATE INDEX by_row ON kinds (row); CREATE INDEX by_a ON kinds (a);"),
+        server.run_script("CREATE INDEX by_row ON kinds (row); CREATE INDEX by_a ON kinds (a);"),
         ""
     );
-    let catalog = server.catalog();
+    let catalog = server.read_catalog();
     for kind in ["redact", "hash", "json"] {
         let columns: Vec<_> = TYPES.iter().map(|(column, ..)| (*column, kind)).collect();
         let masks = masks(&columns);
@@ -433,8 +433,8 @@ fn masked_queries_still_use_indexes_on_unmasked_columns() {
 #[test]
 fn returning_masks_values_like_select() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(&schema()), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(&schema()), "");
+    let catalog = server.read_catalog();
     for kind in ["redact", "null", "partial(0,4)", "token", "noise(100)"] {
         let columns: Vec<_> = TYPES.iter().map(|(column, ..)| (*column, kind)).collect();
         let masks = masks(&columns);

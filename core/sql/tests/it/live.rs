@@ -73,7 +73,7 @@ const TIDY: &str = "VACUUM (FULL, ANALYZE) customers, orders, app.customers, pla
 
 /// Returns the output of each statement in one data set.
 fn run_on_dataset(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String> {
-    assert_eq!(server.script(TIDY), "");
+    assert_eq!(server.run_script(TIDY), "");
     let script: String = texts
         .iter()
         .map(|text| {
@@ -82,7 +82,7 @@ fn run_on_dataset(server: &PostgresServer, world: &str, texts: &[String]) -> Vec
             format!("BEGIN;\n{world}\n{text};\n{follow}\nROLLBACK;\n\\echo ~~~~\n")
         })
         .collect();
-    let out = server.script(&script);
+    let out = server.run_script(&script);
     // Times and places differ between any two runs.
     let quiet = |part: &str| {
         let lines = part.lines().filter(|l| !l.contains("Time:") && !l.contains("actual time"));
@@ -106,8 +106,8 @@ fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<Strin
 #[test]
 fn rewritten_leak_attempts_give_results_independent_of_masked_data() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let (catalog, masks) = (server.catalog(), masks());
+    assert_eq!(server.run_script(SCHEMA), "");
+    let (catalog, masks) = (server.read_catalog(), masks());
     let masked: Vec<(String, String)> = LEAKS
         .iter()
         .filter(|text| !text.starts_with("BEGIN"))
@@ -141,8 +141,8 @@ fn env_number((name, default): (&str, u64)) -> u64 {
 #[test]
 fn generated_statements_give_results_independent_of_masked_data() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let (catalog, masks) = (server.catalog(), masks());
+    assert_eq!(server.run_script(SCHEMA), "");
+    let (catalog, masks) = (server.read_catalog(), masks());
     let (count, seed) = (env_number(GENERATED), env_number(SEED));
     let mut generator = Generator::new(seed);
     let (mut tried, mut answered, mut leaks_without) = (0, 0, 0);
@@ -198,8 +198,8 @@ fn may_fail(text: &str) -> bool {
 #[test]
 fn masking_hides_values_of_every_type_and_preserves_the_type() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(SCHEMA), "");
+    let catalog = server.read_catalog();
     let relation = catalog.relation("public", "kinds").expect("the table");
     for kind in [MaskKind::Redact, MaskKind::Null] {
         let mut masks = ColumnMasks::default();
@@ -212,7 +212,7 @@ fn masking_hides_values_of_every_type_and_preserves_the_type() {
             .expect("a rewrite");
         let types = "SELECT string_agg(format_type(atttypid, -1), ',' ORDER BY attnum) \
                      FROM pg_attribute WHERE attnum > 0 AND attrelid =";
-        let out = server.script(&format!(
+        let out = server.run_script(&format!(
             "BEGIN; {text};\nTABLE copied; {types} 'copied'::regclass; {types} 'kinds'::regclass; \
              ROLLBACK;"
         ));
@@ -235,7 +235,7 @@ fn system_masks() -> ColumnMasks {
 
 /// Asserts that each statement can be analyzed and that its rewrite runs.
 fn assert_all_supported(server: &PostgresServer, texts: &[String]) {
-    let (catalog, masks) = (server.catalog(), system_masks());
+    let (catalog, masks) = (server.read_catalog(), system_masks());
     // pg_dump sets an empty search path first.
     let names = NameContext { search_path: vec!["public".to_owned()], ..NameContext::default() };
     let mut script = String::new();
@@ -248,16 +248,16 @@ fn assert_all_supported(server: &PostgresServer, texts: &[String]) {
             Err(reason) => panic!("{reason:?}: {text}"),
         }
     }
-    let out = server.script(&script);
+    let out = server.run_script(&script);
     assert!(!out.contains("ERROR") && !out.contains("CANAR"), "{out}\n{script}");
 }
 
 #[test]
 fn psql_describe_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    assert_eq!(server.script(&WORLDS.concat()), "");
-    let from = server.log().len();
+    assert_eq!(server.run_script(SCHEMA), "");
+    assert_eq!(server.run_script(&WORLDS.concat()), "");
+    let from = server.read_log().len();
     let commands = [
         "\\d",
         "\\d customers",
@@ -306,9 +306,9 @@ fn psql_describe_queries_are_analyzable_and_run_after_rewrite() {
         "\\dAc",
         "\\dAo",
     ];
-    let out = server.script(&commands.join("\n"));
+    let out = server.run_script(&commands.join("\n"));
     assert!(!out.contains("ERROR"), "{out}");
-    let texts = server.logged(from);
+    let texts = server.statements_logged_since(from);
     assert!(texts.len() > 60, "{}", texts.len());
     assert_all_supported(&server, &texts);
 }
@@ -346,21 +346,21 @@ const INTROSPECTION: &[&str] = &[
 #[test]
 fn introspection_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
+    assert_eq!(server.run_script(SCHEMA), "");
     let texts: Vec<String> = INTROSPECTION.iter().map(|t| (*t).to_owned()).collect();
     assert_all_supported(&server, &texts);
-    let out = server.script(&texts.join(";\n"));
+    let out = server.run_script(&texts.join(";\n"));
     assert!(!out.contains("ERROR"), "the texts are good to begin with: {out}");
 }
 
 #[test]
 fn sensitive_system_columns_are_masked() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    assert_eq!(server.script(&format!("{} ANALYZE;", WORLDS.concat())), "");
-    let control = server.script("SELECT * FROM pg_stats");
+    assert_eq!(server.run_script(SCHEMA), "");
+    assert_eq!(server.run_script(&format!("{} ANALYZE;", WORLDS.concat())), "");
+    let control = server.run_script("SELECT * FROM pg_stats");
     assert!(control.contains("CANAR"), "{control}");
-    let catalog = server.catalog();
+    let catalog = server.read_catalog();
     // Some came with later versions.
     let exists = |(schema, relation, column): &&SystemColumn| {
         catalog.relation(schema, relation).is_some_and(|r| r.column(column).is_some())
@@ -381,8 +381,8 @@ fn sensitive_system_columns_are_masked() {
 /// Runs `texts` on both data sets, and asserts that the results differ only without masks.
 fn assert_masks_hide_changes(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(SCHEMA), "");
+    let catalog = server.read_catalog();
     let rewrites = texts.iter().map(|text| {
         let analysis = analyze(text, &catalog, &NameContext::default());
         match analysis.rewrite(&catalog, &NameContext::default(), masks) {
@@ -391,7 +391,9 @@ fn assert_masks_hide_changes(masks: &ColumnMasks, texts: &[&str], fill: &str, wo
         }
     });
     let shown = |texts: &str| {
-        worlds.map(|world| server.script(&format!("BEGIN;\n{fill}\n{world}\n{texts};\nROLLBACK;")))
+        worlds.map(|world| {
+            server.run_script(&format!("BEGIN;\n{fill}\n{world}\n{texts};\nROLLBACK;"))
+        })
     };
     let [one, two] = shown(&rewrites.collect::<Vec<_>>().join(";\n"));
     assert!(!one.contains("ERROR"), "{one}");
@@ -450,13 +452,13 @@ fn explain_execute_gets_costs_off_when_masks_apply() {
 #[test]
 fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    assert_eq!(server.script(&WORLDS.concat()), "");
-    let from = server.log().len();
-    let dump = server.program("pg_dump").output().expect("pg_dump runs");
+    assert_eq!(server.run_script(SCHEMA), "");
+    assert_eq!(server.run_script(&WORLDS.concat()), "");
+    let from = server.read_log().len();
+    let dump = server.client_command("pg_dump").output().expect("pg_dump runs");
     let dump = String::from_utf8(dump.stdout).expect("UTF-8");
     assert!(dump.contains("CANAR"), "the control shows what is masked: {dump}");
-    let texts = server.logged(from);
+    let texts = server.statements_logged_since(from);
     assert!(texts.iter().any(|t| t.starts_with("COPY public.customers")), "{texts:?}");
     let (prepared, rest): (Vec<_>, Vec<_>) =
         texts.into_iter().partition(|t| t.starts_with("PREPARE") || t.starts_with("EXECUTE"));
@@ -468,9 +470,10 @@ fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
 #[test]
 fn json_populate_record_works_on_a_masked_row() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let (catalog, masks) = (server.catalog(), masks());
-    let run = |text: &str| server.script(&rewritten(&catalog, &masks, text).expect("a rewrite"));
+    assert_eq!(server.run_script(SCHEMA), "");
+    let (catalog, masks) = (server.read_catalog(), masks());
+    let run =
+        |text: &str| server.run_script(&rewritten(&catalog, &masks, text).expect("a rewrite"));
     let shown = run("SELECT ssn FROM customers c WHERE id = 1");
     assert_ne!(shown, "x\n", "the control");
     for (text, expected) in [

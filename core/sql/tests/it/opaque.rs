@@ -162,18 +162,18 @@ const ASKED_LATE: &[&str] = &[
 #[test]
 fn setting_names_known_only_at_run_time_cannot_read_the_mask_key() {
     let Some(server) = PostgresServer::start() else { return };
-    let catalog = server.catalog();
+    let catalog = server.read_catalog();
     let run = |text: &str| {
         let analysis = analyze(text, &catalog, &NameContext::default());
         assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
         let rewrite = analysis.rewrite(&catalog, &NameContext::default(), &ColumnMasks::default());
         let Ok(Rewrite::Text(text)) = rewrite else { panic!("{text}: {rewrite:?}") };
-        server.script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"))
+        server.run_script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"))
     };
     for text in ASKED_LATE {
         let out = run(text);
         assert!(!out.contains("CANARY") && !out.contains("ERROR"), "{text}: {out}");
-        let direct = server.script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"));
+        let direct = server.run_script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"));
         assert!(direct.contains("CANARY"), "the control: {text}: {direct}");
     }
     let memory = "PREPARE p(text) AS SELECT current_setting($1); EXECUTE p('work_mem')";

@@ -25,12 +25,12 @@ FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespa
 #[test]
 fn every_builtin_function_and_system_relation_is_classified() {
     let Some(server) = PostgresServer::start() else { return };
-    let callable = server.script(CALLABLE);
+    let callable = server.run_script(CALLABLE);
     let callable: BTreeSet<&str> = callable.lines().collect();
     assert!(callable.contains("pg_current_wal_insert_lsn") && callable.len() > 2_000);
-    let functions = server.script(FUNCTIONS);
+    let functions = server.run_script(FUNCTIONS);
     let functions: Vec<Function> = serde_json::from_str(functions.trim()).expect("functions");
-    let relations = server.catalog().relations().to_vec();
+    let relations = server.read_catalog().relations().to_vec();
     let found = unclassified_builtins(&Catalog::new(150_000, relations, functions));
     assert!(found.len() > 10, "what no query can call is on no list: {found:?}");
     let of_relations = |name: &&String| name.starts_with("relation ");
@@ -172,8 +172,8 @@ const LOOKS: [&str; 5] = [
 #[test]
 fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    let catalog = server.catalog();
+    assert_eq!(server.run_script(SCHEMA), "");
+    let catalog = server.read_catalog();
     let masks = activity_masks(&catalog);
     // The right guess is what the rows 3 and 4 hold.
     let look = |text: &str, right: bool| {
@@ -182,7 +182,7 @@ fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
         };
         let text = text.replace('?', &guess(3));
         let change = format!("UPDATE customers SET email = '{}' WHERE id = 4", guess(4));
-        server.script(&format!("BEGIN;\n{change};\n{text};\nROLLBACK;\nVACUUM customers;"))
+        server.run_script(&format!("BEGIN;\n{change};\n{text};\nROLLBACK;\nVACUUM customers;"))
     };
     let mut told = 0;
     for text in LOOKS {

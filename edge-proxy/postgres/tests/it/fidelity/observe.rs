@@ -72,7 +72,7 @@ impl Observer {
             ALTER DATABASE regression SET lc_time TO 'C'; \
             ALTER DATABASE regression SET bytea_output TO 'hex'; \
             ALTER DATABASE regression SET timezone_abbreviations TO 'Default';";
-        assert_eq!(self.server.script(&script.replace("; ", ";\n")), "");
+        assert_eq!(self.server.run_script(&script.replace("; ", ";\n")), "");
     }
 
     /// Runs one file of the regression tests through the observer.
@@ -106,7 +106,7 @@ impl Observer {
 
     /// Returns a psql command that connects to the observer.
     fn psql(&self, database: &str) -> Command {
-        let mut psql = self.server.program("psql");
+        let mut psql = self.server.client_command("psql");
         psql.env("PGHOST", &self.dir).env("PGDATABASE", database).args(["-X", "-q"]);
         psql
     }
@@ -135,14 +135,14 @@ impl Observer {
 }
 
 fn socket_dir(server: &PostgresServer) -> PathBuf {
-    let psql = server.program("psql");
+    let psql = server.client_command("psql");
     let host = psql.get_envs().find(|(name, _)| *name == "PGHOST").and_then(|(_, value)| value);
     PathBuf::from(host.expect("a directory"))
 }
 
 /// Returns a command that runs `program` as the server's operating system user.
 fn as_server(server: &PostgresServer, program: &str) -> Command {
-    let psql = server.program("psql");
+    let psql = server.client_command("psql");
     let mut command = Command::new(psql.get_program());
     let args: Vec<_> = psql.get_args().collect();
     // `setpriv … psql` where we are root.

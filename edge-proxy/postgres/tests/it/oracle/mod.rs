@@ -61,7 +61,7 @@ struct World {
 impl World {
     fn start() -> Option<Self> {
         let server = PostgresServer::start()?;
-        assert_eq!(server.script(SCHEMA), "");
+        assert_eq!(server.run_script(SCHEMA), "");
         let mut masks = ordinary_masks();
         masks.restrict();
         let world = Self { server, masks };
@@ -72,17 +72,18 @@ impl World {
              GRANT SELECT (id, tier) ON contacts TO {ROLE};
              GRANT SELECT (xmax, cmin) ON customers, orders, visits, visits_low TO {ROLE};"
         );
-        assert_eq!(world.server.script(&(world.script() + &writes)), "");
+        assert_eq!(world.server.run_script(&(world.script() + &writes)), "");
         Some(world)
     }
 
     fn catalog(&self) -> Catalog {
-        let json = self.server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+        let json =
+            self.server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
         parse_catalog(json.trim()).expect("a catalog")
     }
 
     fn with_plan<T>(&self, kind: LoginKind, name: &str, with: impl FnOnce(RolePlan<'_>) -> T) -> T {
-        let json = self.server.script(&format!("{};", privileges_query(name, "postgres")));
+        let json = self.server.run_script(&format!("{};", privileges_query(name, "postgres")));
         let privileges = &serde_json::from_str(&json).expect(&json);
         let readable = &ReadableColumns::with_masks(&self.catalog(), &self.masks);
         with(RolePlan { kind, name, readable, privileges })
@@ -131,7 +132,7 @@ impl World {
             let (number, code) = line.strip_prefix("psql:<stdin>:")?.split_once(": ERROR:")?;
             Some((number.parse::<usize>().ok()? - first_line, code.trim().to_owned()))
         };
-        self.server.script(&script).lines().filter_map(error).collect()
+        self.server.run_script(&script).lines().filter_map(error).collect()
     }
 }
 
@@ -189,7 +190,7 @@ fn generated_statements_read_no_masked_column() {
         let function = |n| format!("DROP FUNCTION IF EXISTS f{n}; {};\n", generator.function(n));
         // Definitions that are not valid fail, and so do the statements that call them.
         let functions: Vec<String> = (0..FUNCTIONS).map(function).collect();
-        world.server.script(&functions.concat());
+        world.server.run_script(&functions.concat());
         generator.functions = FUNCTIONS;
         let texts: Vec<String> = (0..BATCH).map(|_| generator.statement()).collect();
         judge(&world, &functions, &texts, &mut tally);
@@ -278,9 +279,9 @@ fn a_security_barrier_holds_when_its_view_is_inlined() {
     };
     let definition = "CREATE VIEW cheap WITH (security_barrier = on) AS SELECT id, name FROM products \
                       WHERE price IN (SELECT id + 0 FROM customers GROUP BY id HAVING random() >= 0);";
-    assert_eq!(world.server.script(definition), "");
+    assert_eq!(world.server.run_script(definition), "");
     assert_eq!(errors(), 0);
-    assert_eq!(world.server.script("ALTER VIEW cheap RESET (security_barrier);"), "");
+    assert_eq!(world.server.run_script("ALTER VIEW cheap RESET (security_barrier);"), "");
     assert_eq!(errors(), 1, "control: without a barrier the condition sees hidden rows");
 }
 
@@ -310,14 +311,18 @@ fn the_check_reports_drift_in_both_directions() {
     assert_eq!(check("nobody"), "no_role|nobody");
     assert!(check(ROLE).contains("excess|public.customers"));
     let script = world.script();
-    assert_eq!(world.server.script(&format!("{script}{script}")), "", "it can be applied again");
+    assert_eq!(
+        world.server.run_script(&format!("{script}{script}")),
+        "",
+        "it can be applied again"
+    );
     assert_eq!(check(ROLE), "");
     let drift = format!(
         "GRANT SELECT (ssn) ON customers TO {ROLE}; GRANT SELECT (name) ON contacts TO PUBLIC; ALTER TABLE products ADD size int;
          ALTER FUNCTION peek SECURITY DEFINER; ALTER ROLE {ROLE} BYPASSRLS; GRANT pg_monitor TO {ROLE};
          ALTER TABLE orders RENAME TO purchases;"
     );
-    assert_eq!(world.server.script(&drift), "");
+    assert_eq!(world.server.run_script(&drift), "");
     let found = check(ROLE);
     for problem in [
         "reads_masked|public.customers.ssn",
@@ -329,6 +334,9 @@ fn the_check_reports_drift_in_both_directions() {
     ] {
         assert!(found.contains(problem), "{problem} in {found}");
     }
-    assert!(world.server.script(&script).contains("does not exist"), "a table has been renamed");
+    assert!(
+        world.server.run_script(&script).contains("does not exist"),
+        "a table has been renamed"
+    );
     assert_eq!(check(ROLE), found, "a script that fails changes nothing");
 }

@@ -65,7 +65,7 @@ fn a_setting_that_changes_unseen_reveals_no_masked_column() {
     let mine = format!(
         "CREATE SCHEMA mine; {copies} GRANT ALL ON SCHEMA mine TO {ROLE}; GRANT ALL ON ALL TABLES IN SCHEMA mine TO {ROLE};"
     );
-    assert_eq!(world.server.script(&mine), "");
+    assert_eq!(world.server.run_script(&mine), "");
     for setting in [SEARCH_PATH, STRINGS] {
         let found = |holds_code, forwards_stable_sql| {
             leaks(&world, Defenses { holds_code, forwards_stable_sql }, setting)
@@ -90,13 +90,13 @@ fn a_function_is_unknown_if_stored_code_can_redirect_its_names() {
         CREATE FUNCTION mine.follows() RETURNS text STABLE LANGUAGE sql AS 'SELECT max(ssn) FROM customers';
         CREATE FUNCTION mine.fixed() RETURNS text STABLE LANGUAGE sql SET search_path = mine AS 'SELECT max(ssn) FROM customers';
         CREATE FUNCTION mine.audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM set_config('app.at', 'x', true); RETURN NEW; END$$;";
-    assert_eq!(world.server.script(functions), "");
+    assert_eq!(world.server.run_script(functions), "");
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
     let is_forwarded = |text| world.forwarded_under(text, &world.catalog(), &names).is_some();
     assert!(is_forwarded("SELECT follows()"), "control: no code changes the path");
     let trigger = "CREATE FUNCTION mine.moves() RETURNS trigger LANGUAGE plpgsql AS
         $$BEGIN PERFORM set_config(TG_ARGV[0], 'public', false); RETURN NEW; END$$;";
-    assert_eq!(world.server.script(trigger), "");
+    assert_eq!(world.server.run_script(trigger), "");
     assert!(!is_forwarded("SELECT follows()"));
     assert!(is_forwarded("SELECT fixed()"));
 }

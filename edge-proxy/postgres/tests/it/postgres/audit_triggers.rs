@@ -27,7 +27,7 @@ CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep();
 
 /// Returns the columns derived from `people.ssn`.
 fn copies(server: &PostgresServer) -> BTreeSet<String> {
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");
     let name = |at: writ_model::lineage::SourceColumn| {
         let relation = catalog.relation_by_oid(at.relation).expect("a relation");
@@ -41,7 +41,7 @@ fn copies(server: &PostgresServer) -> BTreeSet<String> {
 #[test]
 fn logs_of_changes_have_the_tags_of_what_was_changed() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(LOGS), "");
+    assert_eq!(server.run_script(LOGS), "");
     let found = copies(&server);
     for column in ["whole.alt", "parts.was", "last.ssn", "dynamic.old", "rows.r"] {
         assert!(found.contains(column), "{column}: {found:?}");
@@ -75,7 +75,7 @@ CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep('g
 #[test]
 fn logs_are_found_whatever_fills_them() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(WAYS), "");
+    assert_eq!(server.run_script(WAYS), "");
     let found = copies(&server);
     let filled = [
         "helped.v",
@@ -107,6 +107,6 @@ fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
            BEGIN /* {padding} */ NEW.bucket := right(NEW.ssn, 4)::int; PERFORM remember(NEW.ssn); RETURN NEW; END $$;
          CREATE TRIGGER fill BEFORE INSERT ON people FOR EACH ROW EXECUTE FUNCTION fill();"
     );
-    assert_eq!(server.script(&schema), "");
+    assert_eq!(server.run_script(&schema), "");
     assert_eq!(Vec::from_iter(copies(&server)), ["log.v", "people.bucket"]);
 }

@@ -64,8 +64,8 @@ struct World {
 impl World {
     fn new(matched: &[ColumnRef]) -> Option<Self> {
         let server = PostgresServer::start()?;
-        assert_eq!(server.script(SCHEMA), "");
-        let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+        assert_eq!(server.run_script(SCHEMA), "");
+        let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
         let catalog = parse_catalog(out.trim()).unwrap_or_else(|e| panic!("{e}"));
         Some(Self { server, catalog, masks: masks(matched) })
     }
@@ -89,7 +89,7 @@ impl World {
     fn run_between(&self, before: &str, text: &str, after: &str) -> String {
         match self.rewritten(text) {
             Ok(sent) => {
-                self.server.script(&format!("BEGIN;\n{before}\n{sent};\n{after}\nROLLBACK;"))
+                self.server.run_script(&format!("BEGIN;\n{before}\n{sent};\n{after}\nROLLBACK;"))
             }
             Err(why) => format!("refused: {why}"),
         }
@@ -255,7 +255,7 @@ fn grouping_by_a_key_goes_on_working() {
     // What the server refuses without masks it still refuses.
     let not_by_key = "SELECT name, ssn FROM customers GROUP BY name";
     assert!(
-        world.server.script(not_by_key).contains("must appear in the GROUP BY clause"),
+        world.server.run_script(not_by_key).contains("must appear in the GROUP BY clause"),
         "control"
     );
     assert!(world.run(not_by_key).contains("must appear in the GROUP BY clause"));
@@ -276,7 +276,7 @@ fn no_comparison_makes_the_server_quote_the_column() {
     }
     // Without a mask the first quotes a value: that is what must not come back.
     let first = "SELECT id FROM customers WHERE ssn = '00000000-0000-0000-0000-000000000000'::uuid";
-    assert!(world.server.script(first).contains("100-"), "control");
+    assert!(world.server.run_script(first).contains("100-"), "control");
     let typed = "PREPARE p (uuid) AS SELECT id FROM customers WHERE ssn = $1";
     let told = world.run_between("", typed, "EXECUTE p ('00000000-0000-0000-0000-000000000000');");
     assert!(!told.contains("100-"), "{told}");
@@ -299,6 +299,6 @@ fn only_a_primary_key_groups_what_depends_on_it() {
         ),
     ] {
         assert_eq!(world.run(text), shown, "{text}: {:?}", world.rewritten(text));
-        assert_eq!(world.server.script(text), shown, "without masks");
+        assert_eq!(world.server.run_script(text), shown, "without masks");
     }
 }

@@ -33,7 +33,7 @@ const WORDS: [&str; 14] = [
 ];
 
 fn catalog_of(server: &PostgresServer) -> Catalog {
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     parse_catalog(out.trim()).unwrap_or_else(|e| panic!("{e}"))
 }
 
@@ -51,7 +51,7 @@ fn a_function_that_takes_words_has_to_be_known() {
     });
     let made: String = made.collect();
     let known = "CREATE EXTENSION fuzzystrmatch; CREATE EXTENSION citext; CREATE EXTENSION hstore; CREATE EXTENSION xml2;";
-    assert_eq!(server.script(&format!("{OF_NOBODY}{made}{known}")), "");
+    assert_eq!(server.run_script(&format!("{OF_NOBODY}{made}{known}")), "");
     let catalog = catalog_of(&server);
     for (n, word) in WORDS.iter().enumerate() {
         assert!(!is_trusted(&catalog, &format!("SELECT words_{n}(1, NULL)")), "{word}");
@@ -98,7 +98,8 @@ const RUNNING: &[&str] = &[
 #[test]
 fn shapes_are_worked_with_and_run_nothing() {
     let Some(server) = PostgresServer::start() else { return };
-    if server.script("SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis_raster'")
+    if server
+        .run_script("SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis_raster'")
         != "1\n"
     {
         eprintln!("PostGIS is not installed: the test did not run");
@@ -108,7 +109,7 @@ fn shapes_are_worked_with_and_run_nothing() {
         CREATE EXTENSION address_standardizer;
         CREATE TABLE places (id int PRIMARY KEY, tier text, g geometry, r raster);
         CREATE FUNCTION tier_of(int) RETURNS text BEGIN ATOMIC SELECT tier FROM places WHERE id = $1; END;";
-    assert_eq!(server.script(schema), "");
+    assert_eq!(server.run_script(schema), "");
     let catalog = catalog_of(&server);
     let names = NameContext::default();
     for text in SHAPES {

@@ -147,7 +147,7 @@ const PROBES: &[(&str, &[&str])] = &[
 #[test]
 fn constraints_that_answer_about_masked_values_are_found() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(KEYS), "");
+    assert_eq!(server.run_script(KEYS), "");
     let catalog = catalog(&server);
     let mut masks = ColumnMasks::default();
     for column in ["email", "ssn", "credit"] {
@@ -212,7 +212,7 @@ fn name(catalog: &Catalog, at: SourceColumn) -> String {
 #[test]
 fn copies_of_columns_are_found() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(COPIES), "");
+    assert_eq!(server.run_script(COPIES), "");
     let catalog = catalog(&server);
     let found: BTreeSet<String> = derived_columns(&catalog)
         .into_iter()
@@ -248,7 +248,7 @@ fn copies_of_columns_are_found() {
 #[test]
 fn a_materialised_view_is_open_where_its_masks_cover_it() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(COPIES), "");
+    assert_eq!(server.run_script(COPIES), "");
     let catalog = catalog(&server);
     let mut masks = ColumnMasks::default();
     for (relation, column) in [
@@ -266,8 +266,8 @@ fn a_materialised_view_is_open_where_its_masks_cover_it() {
         let analysis = analyze(text, &catalog, &NameContext::default());
         assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
         match analysis.rewrite(&catalog, &NameContext::default(), &masks) {
-            Ok(Rewrite::Unchanged) => server.script(text),
-            Ok(Rewrite::Text(text)) => server.script(&text),
+            Ok(Rewrite::Unchanged) => server.run_script(text),
+            Ok(Rewrite::Text(text)) => server.run_script(&text),
             Err(reason) => reason.detail().to_owned(),
         }
     };
@@ -292,7 +292,7 @@ fn a_materialised_view_is_open_where_its_masks_cover_it() {
 }
 
 fn catalog(server: &PostgresServer) -> Catalog {
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     parse_catalog(out.trim()).unwrap_or_else(|e| panic!("{e}: {}", out.get(..500).unwrap_or(&out)))
 }
 
@@ -482,7 +482,7 @@ const PUT_THERE: &[(&str, &str)] = &[
 #[test]
 fn code_behind_relations_runs_where_it_finds_its_names() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
+    assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
     let in_front = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
@@ -503,7 +503,7 @@ fn code_behind_relations_runs_where_it_finds_its_names() {
 #[test]
 fn what_is_behind_a_statement_is_seen() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
+    assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
     let wrong: Vec<_> = CASES
         .iter()
@@ -517,7 +517,7 @@ fn what_is_behind_a_statement_is_seen() {
     // The control: each text is good, and those that are opaque for `leak` show the secret.
     let bad = |(text, want): &&(&str, &str)| {
         let copied = if text.starts_with("COPY") { "\\.\n" } else { "" };
-        let out = server.script(&format!("BEGIN; {text};\n{copied}ROLLBACK;"));
+        let out = server.run_script(&format!("BEGIN; {text};\n{copied}ROLLBACK;"));
         let fails =
             out.contains("ERROR") && !out.contains("violates") && !out.contains("stack depth");
         let shows = text.starts_with("SELECT") && want.ends_with(".leak") && !text.contains("FROM");
@@ -538,7 +538,7 @@ fn what_a_cast_or_a_domain_reads_the_text_reads() {
         CREATE FUNCTION known(text) RETURNS boolean LANGUAGE sql STABLE
           AS 'SELECT EXISTS (SELECT 1 FROM public.customers WHERE ssn = $1)';
         CREATE DOMAIN known_ssn AS text CHECK (known(VALUE));";
-    assert_eq!(server.script(script), "");
+    assert_eq!(server.run_script(script), "");
     let catalog = catalog(&server);
     let reads_ssn = |text: &str| {
         let analysis = analyze(text, &catalog, &NameContext::default());
@@ -562,7 +562,7 @@ fn event_triggers_run_behind_definitions() {
     let Some(server) = PostgresServer::start() else { return };
     let schema = "CREATE TABLE t (id int); CREATE VIEW v AS SELECT id FROM t; \
         CREATE FUNCTION tells() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', tg_tag; END $$;";
-    assert_eq!(server.script(schema), "");
+    assert_eq!(server.run_script(schema), "");
     let opaque = |text: &str| {
         let catalog = catalog(&server);
         let analysis = analyze(text, &catalog, &NameContext::default());
@@ -587,7 +587,7 @@ fn event_triggers_run_behind_definitions() {
         assert_eq!(opaque(text), Vec::<String>::new(), "before: {text}");
     }
     assert_eq!(
-        server.script("CREATE EVENT TRIGGER e ON ddl_command_end EXECUTE FUNCTION tells()"),
+        server.run_script("CREATE EVENT TRIGGER e ON ddl_command_end EXECUTE FUNCTION tells()"),
         ""
     );
     for text in defining {
@@ -596,6 +596,6 @@ fn event_triggers_run_behind_definitions() {
     for text in others {
         assert_eq!(opaque(text), Vec::<String>::new(), "{text}");
     }
-    assert_eq!(server.script("ALTER EVENT TRIGGER e DISABLE"), "");
+    assert_eq!(server.run_script("ALTER EVENT TRIGGER e DISABLE"), "");
     assert_eq!(opaque(defining[0]), Vec::<String>::new(), "disabled");
 }

@@ -19,7 +19,7 @@ CREATE MATERIALIZED VIEW z.counted AS SELECT z.fixed() AS n;
 "#;
 
 fn catalog(server: &PostgresServer) -> Catalog {
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     parse_catalog(out.trim()).expect("a catalog")
 }
 
@@ -33,7 +33,7 @@ fn masks() -> ColumnMasks {
 #[test]
 fn code_runs_with_the_names_that_it_was_judged_by() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(TWO_PEOPLE), "");
+    assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
     let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
     let moves = "set_config('search_path', 'public', true)";
@@ -55,7 +55,7 @@ fn code_runs_with_the_names_that_it_was_judged_by() {
 #[test]
 fn what_was_stored_under_another_path_is_closed() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(TWO_PEOPLE), "");
+    assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
     let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
     for (text, open) in [("SELECT n FROM counted", true), ("SELECT n FROM filled", false)] {

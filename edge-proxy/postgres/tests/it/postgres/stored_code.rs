@@ -170,8 +170,8 @@ const LOCAL: &[&str] = &[
 
 fn catalog() -> Option<Catalog> {
     let server = PostgresServer::start()?;
-    assert_eq!(server.script(SCHEMA), "");
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    assert_eq!(server.run_script(SCHEMA), "");
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     Some(parse_catalog(out.trim()).expect("a catalog"))
 }
 

@@ -50,7 +50,7 @@ fn judged_with(
     path: &[&str],
     names: NameContext,
 ) -> Vec<String> {
-    let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
+    let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");
     let search_path = path.iter().map(|schema| (*schema).to_owned()).collect();
     let names = NameContext { search_path, role: "dev".into(), ..names };
@@ -61,7 +61,7 @@ fn judged_with(
 #[test]
 fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
+    assert_eq!(server.run_script(SCHEMA), "");
     for path in [&["public"][..], &["public", "other"]] {
         assert_eq!(judged(&server, "items", path), [""; 0], "{path:?}");
     }
@@ -73,12 +73,12 @@ fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
             "DROP FUNCTION other.logs",
         ),
     ] {
-        assert_eq!(server.script(makes), "");
+        assert_eq!(server.run_script(makes), "");
         for path in [["public", "other"], ["other", "public"]] {
             assert_eq!(judged(&server, "items", &path), ["triggers of public.items"], "{makes}");
         }
         assert_eq!(judged(&server, "items", &["public"]), [""; 0], "as sessions begin: {makes}");
-        assert_eq!(server.script(drops), "");
+        assert_eq!(server.run_script(drops), "");
     }
     // The server's own relations are found behind temporary ones, too.
     for (temporary, found) in [
@@ -102,8 +102,8 @@ fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
 #[test]
 fn what_extensions_bring_means_to_a_trigger_what_it_does_by_default() {
     let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(SCHEMA), "");
-    assert_eq!(server.script("CREATE EXTENSION pg_trgm; CREATE SCHEMA app"), "");
+    assert_eq!(server.run_script(SCHEMA), "");
+    assert_eq!(server.run_script("CREATE EXTENSION pg_trgm; CREATE SCHEMA app"), "");
     for path in [&["app", "public"][..], &["app"], &["public"]] {
         assert_eq!(judged_from_public(&server, path), [""; 0], "{path:?}");
     }
@@ -118,9 +118,9 @@ fn what_extensions_bring_means_to_a_trigger_what_it_does_by_default() {
             "DROP FUNCTION public.md5(varchar)",
         ),
     ] {
-        assert_eq!(server.script(makes), "");
+        assert_eq!(server.run_script(makes), "");
         assert_eq!(judged_from_public(&server, &["app"]), ["triggers of public.items"], "{makes}");
         assert_eq!(judged_from_public(&server, &["public"]), [""; 0], "control: {makes}");
-        assert_eq!(server.script(drops), "");
+        assert_eq!(server.run_script(drops), "");
     }
 }
